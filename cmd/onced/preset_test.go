@@ -1,6 +1,7 @@
 package main
 
 import (
+	"fmt"
 	"regexp"
 	"strings"
 	"testing"
@@ -34,28 +35,31 @@ func TestAPresetIsBetweenTheRouteAndTheGateway(t *testing.T) {
 	}
 }
 
-func TestWhatCanChargeTwiceWarnsAndWithThePresetStopsTheStart(t *testing.T) {
+func TestWhatCanChargeTwiceStopsTheStartOfAPaymentRoute(t *testing.T) {
 	for file, c := range map[string]struct {
-		says        string
-		warnsAnyway bool
+		says    string
+		without string // what the gateway does without the preset
 	}{
-		"routes: [{path: /c, on-lapse: retry, PRESET}]":                                               {"would charge again", false},
-		"routes: [{path: /c, key: off, PRESET}]":                                                      {"would charge again", false},
-		"not-recorded: [5xx]\nroutes: [{path: /c, PRESET}]":                                           {"may follow a charge", false},
-		"routes: [{path: /c, not-recorded: [303], PRESET}]":                                           {"may follow a charge", false},
-		"routes: [{path: /c, cancel: true, PRESET}]":                                                  {"one token only", false},
-		"routes: [{path: /c, settle: /o, not-recorded: [408], PRESET}]":                               {"has 408", true},
-		"settle: /o\nroutes: [{path: /c, PRESET}]":                                                    {"for all paths", true},
-		"routes: [{path: '/{rest:.*}', settle: /o, PRESET}]":                                          {"for all paths", true},
-		"namespace: header:X-Tenant-Key\nroutes: [{path: /c, settle: /o, PRESET}]":                    {"add it to settle-repeat", true},
-		"routes: [{path: /c, settle: /o, PRESET}, {path: /o/, key: required}]":                        {"clients reach this path through the route /o/", true},
-		"namespace: header:X-Tenant\nroutes: [{path: /c, settle: /o, PRESET}]":                        {"add it to settle-repeat", true},
-		"routes: [{path: /c, cancel: true, namespace: [header:X-User, query], PRESET}]":               {"another namespace", true},
-		"routes: [{path: /c, cancel: true, namespace: [header:X-User, optional-header:X-A], PRESET}]": {"another namespace", true},
-		"ttl: 5s\nroutes: [{path: /c, PRESET}]":                                                       {"may charge again", true},
-		"routes: [{path: '/{name}'}, {path: /c, PRESET}]":                                             {"move it above", true},
+		"routes: [{path: /c, on-lapse: retry, PRESET}]":                                               {"would charge again", "starts"},
+		"routes: [{path: /c, key: off, PRESET}]":                                                      {"would charge again", "starts"},
+		"not-recorded: [5xx]\nroutes: [{path: /c, PRESET}]":                                           {"may follow a charge", "starts"},
+		"routes: [{path: /c, not-recorded: [303], PRESET}]":                                           {"may follow a charge", "starts"},
+		"routes: [{path: /c, cancel: true, PRESET}]":                                                  {"one token only", "starts"},
+		"cancel: true\nroutes: [{path: /c, PRESET}]":                                                  {"one token only", "starts"},
+		"not-recorded: [408]\nroutes: [{path: /c, PRESET}]":                                           {"has 408", "starts"},
+		"routes: [{path: /c, settle: /o, not-recorded: [408], PRESET}]":                               {"has 408", "refuses"},
+		"settle: /o\nroutes: [{path: /c, PRESET}]":                                                    {"for all paths", "warns"},
+		"routes: [{path: '/{rest:.*}', settle: /o, PRESET}]":                                          {"for all paths", "warns"},
+		"namespace: header:X-Tenant-Key\nroutes: [{path: /c, settle: /o, PRESET}]":                    {"add it to settle-repeat", "warns"},
+		"routes: [{path: /c, settle: /o, PRESET}, {path: /o/, key: required}]":                        {"clients reach this path through the route /o/", "refuses"},
+		"namespace: header:X-Tenant\nroutes: [{path: /c, settle: /o, PRESET}]":                        {"add it to settle-repeat", "warns"},
+		"routes: [{path: /c, cancel: true, namespace: [header:X-User, query], PRESET}]":               {"another namespace", "refuses"},
+		"routes: [{path: /c, cancel: true, namespace: [header:X-User, optional-header:X-A], PRESET}]": {"another namespace", "refuses"},
+		"ttl: 5s\nroutes: [{path: /c, PRESET}]":                                                       {"may charge again", "warns"},
+		"routes: [{path: '/{name}'}, {path: /c, PRESET}]":                                             {"move it above", "refuses"},
 	} {
-		if text, err := resolvedConfig(t, strings.Replace(file, ", PRESET", "", 1)); err != nil || strings.Contains(text, c.says) != c.warnsAnyway {
+		text, err := resolvedConfig(t, strings.Replace(file, ", PRESET", "", 1))
+		if (err != nil) != (c.without == "refuses") || strings.Contains(fmt.Sprint(text, err), c.says) == (c.without == "starts") {
 			t.Errorf("%s without a preset: %v\n%s", file, err, text)
 		}
 		if _, err := resolvedConfig(t, strings.Replace(file, "PRESET", "preset: payment", 1)); err == nil || !strings.Contains(err.Error(), c.says) {

@@ -56,7 +56,7 @@ func (c *sources) takeVariables(variables map[string]string, withGateway bool) {
 	}
 }
 
-// reportVariables reports the variables that no flag has taken.
+// reportVariables reports the variables that no flag has taken. A misspelt setting prevents the start.
 func (c *sources) reportVariables(variables map[string]string, withGateway bool) {
 	settings := map[string]bool{} // whether this process reads the variable
 	for _, flag := range c.flags {
@@ -71,9 +71,33 @@ func (c *sources) reportVariables(variables map[string]string, withGateway bool)
 			c.wrong.Warn(true, "", "%s is not a setting of onced serve without --upstream, and has no effect", name)
 		case otherVariables.MatchString(name), strings.HasPrefix(variables[name], "tcp://"): // Kubernetes and Docker set ONCED_PORT to such a value
 		default:
-			c.wrong.Warn(true, "", "%s is not a setting, and has no effect", name)
+			meant := meantVariable(name, settings)
+			c.wrong.Add(meant != "", "", "%s is not a setting: write %s, or remove the variable", name, meant)
+			c.wrong.Warn(meant == "", "", "%s is not a setting, and has no effect", name) // it may be an application's
 		}
 	}
+}
+
+// meantVariable returns the setting that name is a misspelling of, or "". It allows one edit only: an
+// application's ONCED_URL is two edits from ONCED_TTL.
+func meantVariable(name string, settings map[string]bool) string {
+	for _, setting := range slices.Sorted(maps.Keys(settings)) {
+		if settings[setting] && setting != "ONCED_HELP" && withinOneEdit(strings.ToUpper(name), setting) {
+			return setting
+		}
+	}
+	return ""
+}
+
+// withinOneEdit reports whether a and b differ by at most one added, dropped or replaced character, or by two swapped neighbours.
+func withinOneEdit(a, b string) bool {
+	for a != "" && b != "" && a[0] == b[0] {
+		a, b = a[1:], b[1:]
+	}
+	for a != "" && b != "" && a[len(a)-1] == b[len(b)-1] {
+		a, b = a[:len(a)-1], b[:len(b)-1]
+	}
+	return len(a) <= 1 && len(b) <= 1 || len(a) == 2 && len(b) == 2 && a[0] == b[1] && a[1] == b[0]
 }
 
 // otherVariables matches the variables ONCED_… that are no settings of serve or gateway. They

@@ -25,7 +25,7 @@ func checked(t *testing.T, file string) (string, error) {
 
 const ofAGateway = "nodes: [n1:8001]\nupstream: http://127.0.0.1:9900\nservice: shop\n"
 
-// TestASettingThatCannotDoWhatWasMeant: config check fails and names the fix, and a start only warns.
+// TestASettingThatCannotDoWhatWasMeant: config check fails and names the fix, and the gateway does not start.
 func TestASettingThatCannotDoWhatWasMeant(t *testing.T) {
 	route := func(settings string) string { return "routes: [{path: /a, key: required, " + settings + "}]" }
 	for file, want := range map[string]string{
@@ -34,7 +34,7 @@ func TestASettingThatCannotDoWhatWasMeant(t *testing.T) {
 		route("ignore: ['$.items[*].at']"):                                      "write items.*.at",
 		route("key-field: 'events.*.id'"):                                       "as in events.0.id",
 		route("caller-url: /me, caller-id: $.id"):                               "write id",
-		route("same: customer order"):                                           "write customer,order",
+		route("same: customer;order"):                                           "write customer,order",
 		route("same: ['query:dry_run=true']"):                                   "as in query:dry_run",
 		route("ignore: ['query:ts']"):                                           "only body fields are supported here",
 		route("same: [id], key-field: id"):                                      "contains the idempotency key",
@@ -45,7 +45,6 @@ func TestASettingThatCannotDoWhatWasMeant(t *testing.T) {
 		route("keep-headers: [X-*]"):                                            "list each header",
 		route("cors-origins: ['https://*.a.b']"):                                "list each origin",
 		route("settle: '/$TENANT/outcome'"):                                     "$TENANT is not expanded",
-		"routes: [{path: /a, same: [a]}]":                                       "same needs key: required",
 		"routes: [{path: /a, key: off, same: a}]":                               "no effect with key off",
 		"routes: [{path: '/a/{id:int}'}]":                                       "write {id}",
 		"routes: [{path: '/a/{path...}'}]":                                      "write {rest:.*}",
@@ -63,9 +62,43 @@ func TestASettingThatCannotDoWhatWasMeant(t *testing.T) {
 			t.Errorf("%s: %v: %swant %s", file, err, out, want)
 		}
 		c := parseGateway(t, ofAGateway+file)
+		if warnings, err := c.judge(c.mistakes()); err == nil || !strings.Contains(err.Error(), want) || len(warnings) > 0 {
+			t.Errorf("%s: a start has the error %v, and the warnings %v", file, err, warnings)
+		}
+	}
+}
+
+// TestARiskySettingThatMayBeMeant: config check fails, and a start only warns.
+func TestARiskySettingThatMayBeMeant(t *testing.T) {
+	for file, want := range map[string]string{
+		"ttl: 5s":                         "a retry that comes later runs again",
+		"routes: [{path: /a, ttl: 5s}]":   "a retry that comes later runs again",
+		"settle: /outcome":                "for all paths",
+		"routes: [{path: /a, same: [a]}]": "same needs key: required",
+		"namespace: header:X-Real-IP":     "address may change",
+		"ignore: sent at":                 "write sent,at",
+	} {
+		if out, err := checked(t, ofAGateway+file); err == nil || !strings.Contains(out, want) {
+			t.Errorf("%s: %v: %swant %s", file, err, out, want)
+		}
+		c := parseGateway(t, ofAGateway+file)
 		if warnings, err := c.judge(c.mistakes()); err != nil || len(warnings) != 1 {
 			t.Errorf("%s: a start has the error %v, and the warnings %v", file, err, warnings)
 		}
+	}
+}
+
+func TestAPlaceholderInTheDataDirectoryStopsOnlyANewNode(t *testing.T) {
+	t.Chdir(t.TempDir())
+	c, _ := parseServe(t, "data-dir: ${DATA}")
+	if _, err := c.judge(c.mistakes()); err == nil {
+		t.Error("a new node starts")
+	}
+	if err := os.MkdirAll("${DATA}/store", 0o700); err != nil {
+		t.Fatal(err)
+	}
+	if warnings, err := c.judge(c.mistakes()); err != nil || len(warnings) != 1 {
+		t.Errorf("a node with data has the error %v, and the warnings %v", err, warnings)
 	}
 }
 

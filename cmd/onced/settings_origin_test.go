@@ -85,7 +85,7 @@ var samples = map[string][3]string{
 	"gateway-keep-headers":       {"X-A", "x-b", "X-Charge"},
 	"gateway-not-recorded":       {"401", "409", "418"},
 	"gateway-cors-origins":       {"*", "https://a.example", "http://localhost:3000"},
-	"gateway-recorded":           {"429", "425", "408"},
+	"gateway-recorded":           {"429", "425", "421"},
 	"gateway-namespace":          {"caller,host", "caller,header:X-Tenant", "caller,cookie:session"},
 	"gateway-max-buffered":       {"1MiB", "2MiB", "1GiB"},
 	"max-waiters-per-key":        {"1", "2", "3"},
@@ -100,7 +100,7 @@ var samples = map[string][3]string{
 	"max-in-hand-per-namespace": {"1", "2", "3"},
 
 	"gateway-key-field": {"id", "payment.id", "a"},
-	"gateway-ignore":    {"sent_at", "a.b", "c"},
+	"gateway-ignore":    {"sent_at", "e.f", "c"},
 	"gateway-canonical": {"true", "false", "true"},
 }
 
@@ -135,7 +135,7 @@ func printed(t *testing.T, c *serveCmd) map[string][2]string {
 	lines := map[string][2]string{}
 	for line := range strings.Lines(out.String()) {
 		i := strings.LastIndex(line, " # ")
-		name, value, _ := strings.Cut(line[:i], ": ")
+		name, value, _ := strings.Cut(strings.TrimPrefix(line[:i], "# "), ": ") // a single node's peers are a comment
 		lines[name] = [2]string{strings.TrimSpace(value), strings.TrimSpace(line[i+3:])}
 	}
 	return lines
@@ -210,7 +210,7 @@ func TestWhatIsPrintedIsAFileOfTheSameSettings(t *testing.T) {
 		t.Run(where, func(t *testing.T) {
 			args, file := []string{}, everySetting
 			for name, values := range samples {
-				if name == "join" || name == "insecure" {
+				if name == "join" || name == "insecure" || name == "gateway-same-then" { // these contradict other samples
 					continue
 				}
 				switch place {

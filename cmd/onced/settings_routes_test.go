@@ -40,7 +40,7 @@ const everySetting = `routes:
     settle: off
     wait: 10s
     errors: acp
-  - {path: /hooks, preset: off, key: required, caller-url: /me, caller-id: id, caller-headers: X-Key, renewed-token: run, settle-repeat: Host, on-lapse: block, key-header: webhook-id, settle: /outcome, settle-header: X-Secret, settle-header-file: /dev/null, unknown: [500], same: [a, b.c], same-within: 1m, same-then: refuse, cancel: no}
+  - {path: /hooks, preset: off, key: required, caller-url: /me, caller-id: id, caller-headers: X-Key, renewed-token: run, settle-repeat: Host, on-lapse: block, key-header: webhook-id, settle: /outcome, settle-header: X-Secret, settle-header-file: /dev/null, unknown: [500], same: [a, b.c], same-within: 1m, same-then: refuse, errors: problem, cancel: no}
 `
 
 func yes() *bool { b := true; return &b }

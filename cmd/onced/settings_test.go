@@ -126,12 +126,13 @@ func TestADirectoryInUseKeepsItsName(t *testing.T) {
 
 func TestVariablesThatAreNoSettingsAreReported(t *testing.T) {
 	for variable, want := range map[string]string{
-		"ONCED_PEER=n1=127.0.0.1:7001": "ONCED_PEER is not a setting, and has no effect",
-		"ONCED_HTTP_PORT=8001":         "ONCED_HTTP_PORT is not a setting, and has no effect",
-		"ONCED_TLS_CERTIFICATE=x":      "ONCED_TLS_CERTIFICATE is not a setting, and has no effect",
-		"ONCED_ADDR=127.0.0.1:8001":    "",
-		"ONCED_NODE_ID=n1":             "",
-		"PEERS=x":                      "",
+		"ONCED_URL=http://onced:8001": "ONCED_URL is not a setting, and has no effect",
+		"ONCED_HELM=1":                "ONCED_HELM is not a setting, and has no effect",
+		"ONCED_HTTP_PORT=8001":        "ONCED_HTTP_PORT is not a setting, and has no effect",
+		"ONCED_TLS_CERTIFICATE=x":     "ONCED_TLS_CERTIFICATE is not a setting, and has no effect",
+		"ONCED_ADDR=127.0.0.1:8001":   "",
+		"ONCED_NODE_ID=n1":            "",
+		"PEERS=x":                     "",
 		// Set by Kubernetes for services named onced and onced-peers.
 		"ONCED_SERVICE_HOST=10.0.0.7":               "",
 		"ONCED_SERVICE_PORT=8001":                   "",
@@ -159,10 +160,44 @@ func TestVariablesThatAreNoSettingsAreReported(t *testing.T) {
 	}
 }
 
+func TestAMisspeltVariableStopsTheStart(t *testing.T) {
+	for variable, meant := range map[string]string{
+		"ONCED_UNIQE": "ONCED_UNIQUE", "ONCED_TTLL": "ONCED_TTL", "ONCED_JION": "ONCED_JOIN", "ONCED_PEARS": "ONCED_PEERS",
+		"ONCED_PEER": "ONCED_PEERS", "ONCED_unique": "ONCED_UNIQUE", "ONCED_NAMESPACES": "ONCED_NAMESPACE",
+	} {
+		t.Run(variable, func(t *testing.T) {
+			t.Setenv(variable, "x")
+			c, _ := parseServe(t, "", "--upstream=http://h")
+			if _, err := c.judge(c.mistakes()); err == nil || !strings.Contains(err.Error(), variable+" is not a setting: write "+meant+",") {
+				t.Errorf("got %v", err)
+			}
+		})
+	}
+}
+
+func TestTheVariablesOfTheOtherCommandAreNoMisspellings(t *testing.T) {
+	node, _ := parseServe(t, "")
+	both := []*sources{&node.sources, &parseGateway(t, "").sources}
+	for i, reader := range both {
+		variables := map[string]string{}
+		for _, flag := range both[1-i].flags {
+			for _, name := range append([]string{flag.Name}, flag.Aliases...) {
+				if reader.find(name) == nil {
+					variables[variableOf(name)] = "x"
+				}
+			}
+		}
+		reader.reportVariables(variables, true)
+		if warnings, err := reader.judge(reader.wrong); err != nil || len(variables) == 0 {
+			t.Errorf("%v, warnings %v", err, warnings)
+		}
+	}
+}
+
 func TestAListInBracketsIsReported(t *testing.T) {
 	everyWay(t, "unique", `["email","phone"]`, func(t *testing.T, c serveCmd, err error) {
-		if warnings, wrong := c.judge(c.mistakes()); err != nil || wrong != nil || len(warnings) != 2 || !strings.Contains(warnings[0].Error(), `--unique "[\"email\"" is read as`) {
-			t.Errorf("got %v, %v, warnings %v", err, wrong, warnings)
+		if _, wrong := c.judge(c.mistakes()); err != nil || wrong == nil || !strings.Contains(wrong.Error(), `--unique "[\"email\"" is read as`) {
+			t.Errorf("got %v, %v", err, wrong)
 		}
 	})
 }
@@ -198,8 +233,7 @@ func TestAMistakeNamesTheVariableThatNobodyThoughtOf(t *testing.T) {
 	}
 }
 
-// Every setting that an earlier release accepted still allows a start.
-func TestSomeMistakesAreOnlyWarnedOf(t *testing.T) {
+func TestANodeDoesNotStartWithAGatewayThatCannotWork(t *testing.T) {
 	const begin = "gateway-addr: 127.0.0.1:27001\nupstream: [http://127.0.0.1:27002, 'http://127.0.0.1:27003']\n"
 	for name, tc := range map[string]struct{ file, want string }{
 		"a route as in Express": {begin + "routes:\n- path: /orders/:id/pay", `line 4: route /orders/:id/pay: path "/orders/:id/pay" is matched literally: write "/orders/{id}/pay"`},
@@ -210,8 +244,8 @@ func TestSomeMistakesAreOnlyWarnedOf(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if warnings, err := c.judge(c.mistakes()); err != nil || len(warnings) != 1 || !strings.Contains(warnings[0].Error(), tc.want) {
-				t.Errorf("serve: %v, warnings %v", err, warnings)
+			if _, err := c.judge(c.mistakes()); err == nil || !strings.Contains(err.Error(), tc.want) {
+				t.Errorf("serve: %v", err)
 			}
 			var stdout bytes.Buffer
 			if err := run(t.Context(), []string{"config", "check", c.Config}, nil, &stdout, nil); err == nil || !strings.Contains(stdout.String(), tc.want) {

@@ -26,7 +26,7 @@ var (
 	lowerPlaceholder = regexp.MustCompile(`\$\w+`)
 )
 
-// textMistakes returns a warning for each value with a placeholder or an invisible character, and a
+// textMistakes returns a mistake for each value with a placeholder or an invisible character, and a
 // hint for each file that is not there. The messages begin with place: "--", or "route /charges: ".
 func (s *flagSet) textMistakes(place string) (all config.Mistakes) {
 	for _, flag := range s.flags {
@@ -34,29 +34,29 @@ func (s *flagSet) textMistakes(place string) (all config.Mistakes) {
 		if !set || flag.Name == "config" {
 			continue
 		}
-		warn := func(format string, args ...any) *config.Mistake {
-			m := all.Add(true, "", "%s%s "+format, append([]any{place, flag.Name}, args...)...) // true: always add it
-			m.Tolerated = true                                                                  // the process still starts
-			if at != fromFlag {                                                                 // it was set by a variable or in a file
-				m.At = at
-			}
-			return m
-		}
 		for _, text := range textsOf(flag) {
 			found, odd := placeholder.FindString(text), oddCharacter(text)
 			if found == "" && flag.Tag.Type == pathType {
 				found = lowerPlaceholder.FindString(text)
 			}
+			add := func(format string, args ...any) *config.Mistake {
+				m := all.Add(true, "", "%s%s "+format, append([]any{place, flag.Name}, args...)...)
+				m.Tolerated = flag.Tag.Type == pathType && isInUse(text) // the path works, and may have a node's data
+				if at != fromFlag {
+					m.At = at
+				}
+				return m
+			}
 			switch {
 			case found != "" && flag.Name == "data-dir":
-				warn("%q: %s is not expanded, so the node uses a directory with that literal name: write out the value, and move the directory if a node has already used it", text, found)
+				add("%q: %s is not expanded, so the node uses a directory with that literal name: write out the value, and move the directory if a node has already used it", text, found)
 			case found != "":
-				warn("%q: %s is not expanded, because onced does not substitute variables: write out the value", text, found)
+				add("%q: %s is not expanded, because onced does not substitute variables: write out the value", text, found)
 			case odd != "":
-				warn("%+q has %s: remove it", text, odd)
+				add("%+q has %s: remove it", text, odd)
 			case flag.Tag.Type == pathType && flag.Name != "data-dir" && text != "":
 				if _, err := os.Stat(text); errors.Is(err, fs.ErrNotExist) {
-					warn("%s: there is no such file on this host, and onced cannot start without it", printablePath(text)).Hint = true
+					add("%s: there is no such file on this host, and onced cannot start without it", printablePath(text)).Hint = true
 				}
 			}
 		}

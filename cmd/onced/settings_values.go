@@ -156,11 +156,16 @@ func tidyFlag(flag *kong.Flag) {
 // directory has exactly the given name, it returns that name: an earlier release may have created
 // it, and the node must not start with an empty directory elsewhere.
 func asPath(text string) (string, error) {
-	entries, err := os.ReadDir(text)
-	if errors.Is(err, fs.ErrNotExist) || err == nil && len(entries) == 0 {
-		return cleanPath(text), nil
+	if isInUse(text) {
+		return text, nil
 	}
-	return text, nil
+	return cleanPath(text), nil
+}
+
+// isInUse reports whether there is a file or a non-empty directory at path.
+func isInUse(path string) bool {
+	entries, err := os.ReadDir(path)
+	return !errors.Is(err, fs.ErrNotExist) && (err != nil || len(entries) > 0)
 }
 
 // cleanPath applies tidy, and replaces ~ by the home directory.

@@ -98,20 +98,20 @@ func (r Route) pathErrors() (all report.Mistakes) {
 	case err != nil:
 		all.Add(true, "path", "path %q: %w", r.Path, err)
 	case hasQuery.MatchString(plain):
-		all.Add(true, "path", "path %q: a route cannot match on a query: use the path alone, which then matches with any query", r.Path).Tolerated = !strings.Contains(plain, "?")
+		all.Add(true, "path", "path %q: a route cannot match on a query: use the path alone, which then matches with any query", r.Path)
 	default:
 		c := neverSent.FindString(plain)
 		all.Add(c != "", "path", "path %q: %q cannot appear unencoded in a request path: percent-encode it", r.Path, c)
 		all.Warn(r.Cancels() && !r.IsForSomePaths(), "cancel", "cancel: %s", cancelsEverywhere)
 		all.Warn(r.Settles() && !r.IsForSomePaths(), "settle", "settle: %s", settlesEverywhere)
 		right := withBraces(r.Path) // it differs for the style of other routers, such as /orders/:id
-		all.Warn(right != r.Path, "path", "path %q is matched literally: write %q", r.Path, right)
+		all.Add(right != r.Path, "path", "path %q is matched literally: write %q", r.Path, right)
 	}
 	for _, written := range Braces.FindAllString(r.Path, -1) {
 		right := inOurSyntax(written)
-		all.Warn(right != written, "path", "path %q: %s has a different meaning in a route pattern: write %s", r.Path, written, right)
+		all.Add(right != written, "path", "path %q: %s has a different meaning in a route pattern: write %s", r.Path, written, right)
 	}
-	all.Warn(bareRegexp.MatchString(plain), "path", "path %q is matched literally: put a regular expression into a variable, as in /orders/{id:[0-9]+} or /api{rest:.*}", r.Path)
+	all.Add(bareRegexp.MatchString(plain), "path", "path %q is matched literally: put a regular expression into a variable, as in /orders/{id:[0-9]+} or /api{rest:.*}", r.Path)
 	return all
 }
 

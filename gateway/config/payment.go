@@ -9,12 +9,10 @@ import (
 	report "github.com/onced/onced/internal/config"
 )
 
-// This file finds valid settings with which a card can be charged twice, or a paid key be cancelled.
-// They worked in earlier releases, so they only warn. With preset payment they stop the start, as
-// does every other warning about the route.
+// This file finds settings with which a card can be charged twice, or a paid key be cancelled. A check that
+// depends on the preset lists it in its names, so that it is also reported if the route inherits the other values.
 
-// strictIfPayment makes all errors of a payment route fatal. It adds preset to their names, so
-// that an error in a value that the route inherits is reported too.
+// strictIfPayment turns all warnings about a payment route into errors.
 func (s Settings) strictIfPayment(all report.Mistakes) report.Mistakes {
 	for _, m := range all {
 		if s.IsPayment() && m.Tolerated {
@@ -27,24 +25,24 @@ func (s Settings) strictIfPayment(all report.Mistakes) report.Mistakes {
 // moneyErrors checks the settings that routes and the gateway have. namespace is s.Namespace, parsed.
 func (s Settings) moneyErrors(namespace Sources) (all report.Mistakes) {
 	why := s.cancelDoubt()
-	all.Warn(s.Cancels() && why != "" && s.whyCancelIsUnsafe() == "", "cancel namespace", "cancel: a paid request may be reported as cancelled: %s", why)
+	all.Add(s.Cancels() && why != "" && s.whyCancelIsUnsafe() == "", "cancel namespace preset", "cancel: a paid request may be reported as cancelled: %s", why)
 	for _, from := range namespace {
 		unrepeated := from.Kind == "header" && s.Settles() && !slices.Contains(s.RepeatedHeaders(), http.CanonicalHeaderKey(from.Name))
 		all.Warn(unrepeated && (namesTenant.MatchString(from.Name) || !namesCredential.MatchString(from.Name)), "settle namespace",
 			"settle %s: the outcome check lacks the header %s. If that selects a database, the wrong database reports that nothing was done, and the card is charged twice: add it to settle-repeat, and leave it out of caller-headers", s.Settle, from.Name)
 	}
 	listsTimeout := slices.Contains(withoutClassTimeout(s.NotRecorded), http.StatusRequestTimeout) || slices.Contains(withoutClassTimeout(s.Recorded), http.StatusRequestTimeout)
-	all.Warn(listsTimeout && (s.Settles() || s.IsPayment()), "not-recorded recorded settle", "not-recorded or recorded has 408, which a service uses to report an unknown outcome, so the card may be charged twice: remove it")
+	all.Add(listsTimeout && (s.Settles() || s.IsPayment()), "not-recorded recorded settle preset", "not-recorded or recorded has 408, which a service uses to report an unknown outcome, so the card may be charged twice: remove it")
 	if !s.IsPayment() {
 		return all
 	}
-	all.Warn(s.Key == KeyOff, "key", "key off: every retry of a payment would charge again: use required, or optional until all clients send keys")
-	all.Warn(s.OnLapse == "retry", "on-lapse", "on-lapse retry: the retry of a payment would charge again after a crash: use block, with settle if the service has a ledger")
+	all.Add(s.Key == KeyOff, "key preset", "key off: every retry of a payment would charge again: use required, or optional until all clients send keys")
+	all.Add(s.OnLapse == "retry", "on-lapse preset", "on-lapse retry: the retry of a payment would charge again after a crash: use block, with settle if the service has a ledger")
 	mayFollowCharge := func(status int) bool {
 		return status >= http.StatusInternalServerError || status/100 == 3 && status != http.StatusTemporaryRedirect && status != http.StatusPermanentRedirect
 	}
 	if i := slices.IndexFunc(s.NotRecorded, mayFollowCharge); i >= 0 {
-		all.Warn(true, "not-recorded", "not-recorded %d: this status may follow a charge, and the retry would charge again: remove it, and set settle so that the gateway checks the outcome", s.NotRecorded[i])
+		all.Add(true, "not-recorded preset", "not-recorded %d: this status may follow a charge, and the retry would charge again: remove it, and set settle so that the gateway checks the outcome", s.NotRecorded[i])
 	}
 	return all
 }
@@ -63,7 +61,6 @@ func OpenSettlePaths(routes []Route, d Settings) map[int]*report.Mistake {
 		s := r.resolved(d).Settings
 		if open, ok := keyed[PlainPath(s.Settle)]; ok && s.Settles() && s.Settle != r.Path { // Route.Validate reports that
 			all[i] = new(report.Mistakes).Add(true, "settle", "settle %s: clients reach this path through the route %s, and the service would take them for a gateway: remove that route, or use a separate path for outcome checks", s.Settle, open)
-			all[i].Tolerated = !s.IsPayment()
 		}
 	}
 	return all

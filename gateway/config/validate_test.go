@@ -123,7 +123,7 @@ func TestPatterns(t *testing.T) {
 	}
 }
 
-// Such a route never matched the intended requests, but a gateway started with it.
+// Such a route would never match the intended requests.
 func TestPathsOfOtherRoutersAreExplained(t *testing.T) {
 	for path, right := range map[string]string{
 		"/orders/:id/pay":                 "/orders/{id}/pay",
@@ -143,7 +143,7 @@ func TestPathsOfOtherRoutersAreExplained(t *testing.T) {
 		t.Run(path, func(t *testing.T) {
 			r := Route{Path: path}
 			all := r.Validate(Defaults)
-			if right == "" && len(all) > 0 || right != "" && (len(all) != 1 || !all[0].Tolerated || !strings.HasSuffix(all[0].Error(), "write \""+right+"\"")) {
+			if right == "" && len(all) > 0 || right != "" && (len(all) != 1 || all[0].Tolerated || !strings.HasSuffix(all[0].Error(), "write \""+right+"\"")) {
 				t.Errorf("got %v, want %s", all, right)
 			}
 			if all := (Route{Path: cmp.Or(right, "/")}).Validate(Defaults); len(all) > 0 {

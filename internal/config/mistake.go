@@ -13,8 +13,8 @@ type Mistake struct {
 	err error // names the setting, and says how to mend it
 	// Names are the settings that it is about, such as http-cert and http-key.
 	Names []string
-	// Tolerated is set if the process only warns, and still starts. Earlier releases accepted the
-	// value, and an upgrade must not stop a node.
+	// Tolerated is set if the process only warns, and still starts. The value is risky, but may be
+	// meant. `onced config check` fails.
 	Tolerated bool
 	// Hint is set if the value may be right on the host that the settings are meant for.
 	// `onced config check` prints a hint, but does not fail. A starting process does not print it.

@@ -37,7 +37,8 @@ func TestTheLocalClusterChecksSettingsAndRestartsWhatTheyReach(t *testing.T) {
 		{command: "ONCED_TOKEN=hunter2 cluster restart", refused: true, says: "does not contain a token"},
 
 		{command: `cluster kill n2; ONCED_URL=$'hunter2\nhunter2/a==' ONCED_TOKEN=hunter2 ONCED_NODE_ID=x cluster up`, starts: "n2"},
-		{command: "ONCED_TTLL=5s cluster up", says: "ONCED_TTLL is not a setting"},
+		{command: "ONCED_TTLL=5s cluster up", refused: true, says: "ONCED_TTLL is not a setting: write ONCED_TTL"},
+		{command: "ONCED_EXPIRY=5s cluster up", says: "ONCED_EXPIRY is not a setting"},
 		{command: "ONCED_LEASE=7s cluster restart n2", starts: "n2"},
 		{command: "cluster up"},
 		{command: "ONCED_LEASE=30s cluster up", starts: "n2", says: `n2 for ONCED_LEASE\.`},
