@@ -61,3 +61,24 @@ func TestASignalEndsARestoreFromAPipeThatSendsNothing(t *testing.T) {
 		t.Errorf("it ends with %v", err)
 	}
 }
+
+// A container's health check runs in the environment of its node.
+func TestACommandAcceptsTheInsecureVariableAsANodeDoes(t *testing.T) {
+	for _, value := range []string{`"true"`, "true\r"} {
+		t.Setenv("ONCED_INSECURE", value)
+		var c cli
+		if _, err := parse(&c, []string{"ready"}, io.Discard); err != nil || !c.Ready.Insecure {
+			t.Errorf("%q gives %v, %v", value, c.Ready.Insecure, err)
+		}
+	}
+}
+
+func TestTheHelpNamesTheVariablesOfRestoreAndCallsOncedAService(t *testing.T) {
+	t.Setenv("ONCED_DATA_DIR", "")
+	for args, want := range map[string]string{"restore --help": "(ONCED_DATA_DIR)", "--help": "an idempotency service"} {
+		var help strings.Builder
+		if _, err := parse(&cli{}, strings.Fields(args), &help); err != nil || !strings.Contains(help.String(), want) || strings.Contains(help.String(), "()") {
+			t.Errorf("%s: %v\n%s", args, err, &help)
+		}
+	}
+}
