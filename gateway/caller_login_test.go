@@ -75,7 +75,7 @@ func TestAnotherHostGetsOnlyTheToken(t *testing.T) {
 			n := strconv.Itoa(i)
 			g.send(0, as("ann.1", n, "Cookie", "AWSALB="+n, "X-Tenant", "one", "X-Forwarded-Host", "shop.example", "X-Secret", n)).wants(201).wantsHeader("Set-Cookie")
 		}
-		for _, path := range []string{"/strict", "/pay"} {
+		for _, path := range []string{"/charges", "/strict", "/pay"} {
 			g.send(0, post(path, "k", "x", "Cookie", "s=1")).wantsProblem(401, "unauthenticated")
 		}
 		asked, _ := issuer.seen()
@@ -83,11 +83,6 @@ func TestAnotherHostGetsOnlyTheToken(t *testing.T) {
 			t.Fatalf("the issuer was asked %+v, and the log is %s", asked, log)
 		}
 		wantsHeaders(t, asked[0].header, http.Header{"Authorization": {"Bearer ann.1"}, "X-Tenant": {"one"}, "User-Agent": {"onced"}})
-
-		g.send(0, post("/charges", "k", "x", "Cookie", "s=1")) // a session that worked with release 0.4.0
-		if asked, _ = issuer.seen(); len(asked) != 2 || asked[1].header.Get("Cookie") != "s=1" || !strings.Contains(log.String(), "has its cookies sent") {
-			t.Errorf("the issuer was asked %+v, and the log is %s", asked, log)
-		}
 	})
 }
 
@@ -205,14 +200,11 @@ func TestAFullURLMayRenewTheShopsCookies(t *testing.T) {
 	})
 }
 
-func TestAnotherHostGetsCookiesOnlyIfItNeedsThem(t *testing.T) {
+func TestAnotherHostGetsCookiesOnlyIfCallerHeadersListsThem(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		service, login := startAccounts(t), startAccounts(t)
 		login.answerWith(func(w http.ResponseWriter, r *http.Request) {
-			if r.Header.Get("Authorization") == "Bearer expired" {
-				w.Header().Set("WWW-Authenticate", `Bearer error="invalid_token"`)
-			}
 			if r.Header.Get("Cookie") == "" {
 				w.WriteHeader(http.StatusUnauthorized)
 				return
@@ -220,9 +212,12 @@ func TestAnotherHostGetsCookiesOnlyIfItNeedsThem(t *testing.T) {
 			w.Header().Set("Set-Cookie", "s=of-the-other-host")
 			fmt.Fprint(w, `{"sub":"ann"}`)
 		})
-		g := startRig(t, 1, func(c *Config) { c.Upstreams, c.Default.CallerURL = []*url.URL{service.url}, login.url.String()+"/me" })
-		g.send(0, as("app.1", "k", "Cookie", "s=1")).wants(201).wantsHeader("Set-Cookie")
-		g.send(0, as("expired", "k", "Cookie", "s=1")).wants(401)
+		g := startRig(t, 1, func(c *Config) {
+			c.Upstreams, c.Default.CallerURL = []*url.URL{service.url}, login.url.String()+"/me"
+			c.Routes = []Route{{Path: "/sessions", CallerHeaders: []string{"Authorization", "Cookie"}}}
+		})
+		g.send(0, as("app.1", "k", "Cookie", "s=1")).wants(401)
+		g.send(0, post("/sessions", "k", "x", "Authorization", "Bearer app.1", "Cookie", "s=1")).wants(201).wantsHeader("Set-Cookie")
 	})
 }
 

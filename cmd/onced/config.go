@@ -76,8 +76,6 @@ func (c *sharedFlags) gatewayWarnings() (all config.Mistakes) {
 	for r := range c.appliedRoutes {
 		warning := gateway.LedgerWarning(r.inForce.Settings, r.DeclaresLedger())
 		all.Advise(warning != "", "", "route %s: %s", r.Path, warning).At = r.place()
-		all.Advise(r.inForce.Key != routeconfig.KeyOff && r.inForce.FallsBackToCookies(), "", "route %s: caller-url %s gets your users' cookies if it rejects a request without them, as after a token has expired. "+
-			"Set caller-headers: [Authorization] to withhold them, or add Cookie if that host checks your sessions", r.Path, r.inForce.CallerURL).At = r.place()
 	}
 	return all
 }

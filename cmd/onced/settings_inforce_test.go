@@ -179,13 +179,11 @@ routes:
 
 func TestConfigCheckPrintsWhatAGatewayWouldLog(t *testing.T) {
 	for route, want := range map[string]string{
-		"path: '/pay/{id}', preset: payment, settle: /outcome":                           "set unknown: [500",
-		"path: '/pay/{id}', preset: payment, settle: /outcome, unknown: [500]":           "",
-		"path: '/orders/{id}/pay', preset: payment, settle: /outcome":                    "",
-		"path: /a, caller-url: 'https://id.example/me'":                                  "caller-headers: [Authorization]",
-		"path: /a, caller-url: 'https://id.example/me', caller-headers: [Authorization]": "",
-		"path: /a, caller-url: 'https://id.example/me', preset: payment":                 "",
-		"path: /a, caller-url: /me":                                                      "",
+		"path: '/pay/{id}', preset: payment, settle: /outcome":                 "set unknown: [500",
+		"path: '/pay/{id}', preset: payment, settle: /outcome, unknown: [500]": "",
+		"path: '/orders/{id}/pay', preset: payment, settle: /outcome":          "",
+		"path: /a, caller-url: 'https://id.example/me'":                        "",
+		"path: /a, caller-url: /me":                                            "",
 	} {
 		out, err := checked(t, ofAGateway+"routes: [{"+route+"}]")
 		if err != nil || !strings.Contains(out, want) || strings.Contains(out, ": warning: ") != (want != "") {

@@ -63,8 +63,7 @@ type Callers struct {
 	pools map[string]*pool.Pool // by caller-url, if that names a host. A mere path goes to the service
 
 	failureLog, cookieLog loglimit.Throttle
-	worked                sync.Map  // has each *identity.Route for which caller-url has named a caller
-	cookieWarning         sync.Once // for cookies that go to another host
+	worked                sync.Map // has each *identity.Route for which caller-url has named a caller
 }
 
 // New returns the Callers for some routes. Close it after use.
@@ -129,21 +128,9 @@ type Request struct {
 
 // Identify returns the identity.CallerID of the caller of x, or why the request is refused.
 func (c *Callers) Identify(x *Request) (string, *Refusal) {
-	hasCookie := hasValue(x.HTTP.Header["Cookie"])
 	x.own = x.Route.CallerURL[0] == '/'
-	x.withCookie = hasCookie && (x.names("Cookie") || x.own && x.Route.Scope.Has("cookie"))
+	x.withCookie = hasValue(x.HTTP.Header["Cookie"]) && (x.names("Cookie") || x.own && x.Route.Scope.Has("cookie"))
 	found := c.find(x)
-	// Another host may be one that checks our sessions. Unless the configuration is explicit, it gets the
-	// cookies if it rejects the request without them, and does not blame the token (RFC 6750, section 3).
-	rejected := found.refusal != nil && found.refusal.problem != callerUnknown && !strings.Contains(strings.Join(found.refusal.Challenges, ""), "error=")
-	if rejected && hasCookie && !x.withCookie && x.Route.FallsBackToCookies() {
-		c.cookieWarning.Do(func() {
-			c.Log.Warn("a request that caller-url does not accept otherwise has its cookies sent to that host. Set caller-headers: [Authorization] to withhold them, or add Cookie if that host checks your sessions",
-				"route", x.Route.Path, "url", x.Route.CallerURL)
-		})
-		x.withCookie = true
-		found = c.find(x)
-	}
 	if found.refusal != nil && found.refusal.login != nil {
 		x.Login = loginLocation(found.refusal.login, x)
 	}
