@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
+	"regexp"
 	"strings"
 )
 
@@ -19,6 +20,12 @@ func (k Key) Operation() string {
 // Hash returns the beginning of Operation. It stands for k where the key itself must not appear, as
 // in a log.
 func (k Key) Hash() string { return k.Operation()[:8] }
+
+// LoggedNamespace returns the namespace for a log: "shop/authorization:*" for "shop/authorization:5f2c…".
+// The hash has no salt, so a reader of the log could guess a weak password from it.
+func (k Key) LoggedNamespace() string { return namespaceHash.ReplaceAllString(k.Namespace, ":*") }
+
+var namespaceHash = regexp.MustCompile(`:[0-9a-f]{32}$`)
 
 // compare orders keys as the store does.
 func (k Key) compare(other Key) int {

@@ -455,10 +455,10 @@ func TestAnUnknownOutcomeNamesTheNamespace(t *testing.T) {
 			t.Errorf("the retry names %s, the first %s", again, name)
 		}
 		text := log.String()
-		if strings.Count(text, "outcome is unknown") != 1 || !strings.Contains(text, "namespace="+name+" key=") || !strings.Contains(text, "trace_id="+trace) {
+		if strings.Count(text, "outcome is unknown") != 1 || !strings.Contains(text, "namespace=authorization:* key=") || !strings.Contains(text, "trace_id="+trace) {
 			t.Errorf("log %s", text)
 		}
-		if strings.Contains(text, "only-the-client-knows") || strings.Contains(text, "order-7") {
+		if strings.Contains(text, "only-the-client-knows") || strings.Contains(text, name) || strings.Contains(text, "order-7") {
 			t.Errorf("the log tells a secret: %s", text)
 		}
 		rec, err := g.nodes[0].Lookup(name, "order-7")
