@@ -369,7 +369,7 @@ func TestAPaymentOnTheDefaultRouteIsReported(t *testing.T) {
 		}
 		log := p.log.String()
 		if strings.Count(log, "through the default route") != 1 || !strings.Contains(log, `for this request" route=default method=POST path=/charges`) ||
-			!strings.Contains(log, `renewed-token: run" route=default method=POST path=/payouts`) {
+			strings.Contains(log, "path=/payouts") {
 			t.Errorf("the log is %s", log)
 		}
 	})

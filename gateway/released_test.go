@@ -129,7 +129,7 @@ type deadlineRecorder struct{ *httptest.ResponseRecorder }
 func (deadlineRecorder) SetWriteDeadline(time.Time) error { return nil }
 
 // finds reports whether a request that causes these commands finds each record that the release found for it.
-// It may store another of the subjects, and a second fingerprint where a webhook's event has one.
+// It may check more subjects, store another of them, and a second fingerprint where a webhook's event has one.
 // A plain key may be refused instead, as it then does not run again either.
 func (got identityRow) finds(was identityRow) bool {
 	if strings.Contains(got.response, "use a random key") {
@@ -142,11 +142,11 @@ func (got identityRow) finds(was identityRow) bool {
 	if got.Claim.Subject == was.Claim.Subject && got.Claim.Expired != was.Claim.Expired {
 		return false
 	}
-	for _, c := range []*claimed{&got.Claim, &was.Claim} {
-		subjects := slices.DeleteFunc(append([]string{c.Subject}, c.OtherSubjects...), func(id string) bool { return id == "" })
-		slices.Sort(subjects)
-		c.Subject, c.Expired, c.OtherSubjects = "", false, subjects
+	checked := append([]string{got.Claim.Subject, ""}, got.Claim.OtherSubjects...)
+	for _, id := range append([]string{was.Claim.Subject}, was.Claim.OtherSubjects...) {
+		forgotten = forgotten || !slices.Contains(checked, id)
 	}
+	got.Claim.Subject, got.Claim.Expired, got.Claim.OtherSubjects = was.Claim.Subject, was.Claim.Expired, was.Claim.OtherSubjects
 	return !forgotten && reflect.DeepEqual(got.Claim, was.Claim)
 }
 

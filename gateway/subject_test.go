@@ -148,3 +148,45 @@ func (g *rig) awaitNewestLevel() {
 		return !slices.ContainsFunc(g.nodes, func(n *cluster.Node) bool { return n.Meta().GetFeatureLevel() < fsm.FeatureLevel })
 	})
 }
+
+func TestARandomKeyRunsOnceWithAnyToken(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		g := startRig(t, 1, func(c *Config) {
+			withDefaultScope(c)
+			c.Routes = []Route{
+				{Path: "/session", Namespace: "cookie:session"},
+				{Path: "/account", Namespace: "authorization,optional-header:X-Account"},
+				{Path: "/run", RenewedToken: "run"},
+			}
+		})
+		one, two := []string{"Authorization", "Bearer one"}, []string{"Authorization", "Bearer two"}
+		account := func(name string, token []string) []string { return append([]string{"X-Account", name}, token...) }
+		for _, c := range []struct {
+			name, path, key string
+			first, second   []string
+			runsAgain       bool
+		}{
+			{"a renewed token", "/x", "1-" + uuid, one, two, false},
+			{"a Nano ID", "/x", "V1StGXR8_Z5jdHi6B-myT", one, two, false},
+			{"a new kind of token", "/x", "2-" + uuid, one, []string{"Authorization", jwt(1, ann)}, false},
+			{"a renewed session", "/session", "3-" + uuid, []string{"Cookie", "session=1"}, []string{"Cookie", "session=2"}, false},
+			{"one account", "/account", "4-" + uuid, account("a", one), account("a", two), false},
+			{"two accounts", "/account", "5-" + uuid, account("a", one), account("b", one), true},
+			{"a platform and its account", "/account", "6-" + uuid, one, account("a", one), true},
+			{"two customers with a readable key", "/x", "subscribe-pro-2026-12-28", one, two, true},
+			{"renewed-token: run", "/run", "7-" + uuid, one, two, true},
+		} {
+			inCase(t, c.name, func() {
+				g.send(0, post(c.path, c.key, "x", c.first...)).wants(200).first()
+				if second := g.send(0, post(c.path, c.key, "x", c.second...)); c.runsAgain {
+					second.wants(200).first()
+				} else {
+					second.wantsProblem(409, "credential-changed")
+				}
+			})
+		}
+		g.send(0, post("/status/401", uuid, "x", one...)).wants(401)
+		g.send(0, post("/status/401", uuid, "x", two...)).wants(401).first()
+	})
+}

@@ -44,7 +44,7 @@ func (m *metrics) initGaps(rt *route, all []*route) {
 	}
 	refusesRenewed := rt.RenewedToken != "run"
 	rt.noSubject = gapIf(!rt.HasPreset() && refusesRenewed && !rt.Scope.Stable(), "no-subject",
-		"a request's token or session is not a JWT with a sub claim, so a retry runs again after that credential is renewed. Set preset: payment or caller-url. If tokens never change, set renewed-token: run")
+		"a request's key is not random, or its scope has both a JWT and a cookie, so a retry runs again after the token or session is renewed. Have clients send UUIDs, or set caller-url. If tokens never change, set renewed-token: run")
 	rt.shortKey = gapIf(rt.IsPayment() && refusesRenewed, "short-key",
 		"a payment has a key of fewer than 20 characters, so its retry may charge again if its token or the namespace setting changes. UUIDs are safer")
 	rt.otherHost = gapIf(rt.Scope.Has("host") && !slices.ContainsFunc(rt.Scope, func(s config.Source) bool { return s.String() == "header:x-forwarded-host" }), "other-host",
@@ -92,7 +92,8 @@ func (g *Gateway) noteUnprotected(x *exchange, why *gap) {
 func (g *Gateway) noteWeakScope(x *exchange) {
 	rt, h := x.route, x.r.Header
 	scheme, _, _ := strings.Cut(h.Get("Authorization"), " ")
-	if x.id.NamesCaller && (!x.id.HasJWT && !strings.EqualFold(scheme, "Basic") || rt.Scope.Has("cookie")) { // a password is not renewed
+	renewable := x.id.NamesCaller && (!strings.EqualFold(scheme, "Basic") || rt.Scope.Has("cookie")) // a password is not renewed
+	if renewable && (x.id.Subject == nil || x.id.HasJWT && rt.Scope.Has("cookie")) {                 // a JWT's subject includes the cookie
 		g.noteUnprotected(x, rt.noSubject)
 	}
 	if !x.id.Key.IsUnique() {

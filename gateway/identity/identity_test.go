@@ -26,8 +26,8 @@ func TestWhereTheGatewayLooks(t *testing.T) {
 	}{
 		{"/notes", "7", "Bearer t", "", "shop/authorization:", nil},
 		{"/notes", "7", "bearer t", "", "shop/authorization:", []string{replayed(Release010)}},
-		{"/notes", uuid, jwt, "", "shop/authorization:", []string{refused(RenewedJWT), refused(UniqueKey)}},
-		{"/charges", uuid, jwt, "", "shop/caller:", []string{replayed(BeforeCallerURL), refused(RenewedJWT), refused(UniqueKey)}},
+		{"/notes", uuid, jwt, "", "shop/authorization:", []string{refused(RenewedJWT), refused(UniqueKey), refused(RandomKey)}},
+		{"/charges", uuid, jwt, "", "shop/caller:", []string{replayed(BeforeCallerURL), refused(RenewedJWT), refused(UniqueKey), refused(RandomKey)}},
 		{"/charges", "7", "Bearer t", "s=1", "shop/caller:", []string{refused(BeforeCallerURL)}},
 		{"/charges", uuid, "", "s=1", "shop/caller:", []string{refused(UniqueKey)}},
 		{"/Charges/", "7", "Bearer t", "", "shop/caller:", []string{replayed(BeforePreset)}},
