@@ -71,3 +71,27 @@ func TestAnEventIsKeptWhileStripeDeliversIt(t *testing.T) {
 		}
 	}
 }
+
+func TestAnEventMayHaveAnyID(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		g := startRig(t, 1, func(c *Config) {
+			c.Routes = []Route{{Path: "/push", Preset: config.PresetWebhook, KeyField: "id"}, {Path: "/header", Preset: config.PresetWebhook, KeyHeader: "X-Delivery"}}
+		})
+		long := strings.Repeat("x", 299)
+		deliveries := []call{delivery("two\nlines", 1)}
+		for _, id := range []string{"order 7 paid", "order 8 paid", "café-7", "cafè-7", "7,8", long + "1", long + "2"} {
+			deliveries = append(deliveries, delivery(id, 1), post("/header", "", "x", "X-Delivery", id))
+		}
+		for _, c := range deliveries {
+			g.send(0, c).wants(200).first()
+			g.send(0, c).wants(200).replay()
+		}
+		for _, c := range []call{
+			delivery("", 1), post("/header", "", "x", "X-Delivery", ""), post("/header", "", "x", "X-Delivery", `""`),
+			post("/header", "", "x", "X-Delivery", "a", "X-Delivery", "b"), post("/other", "order 7 paid", "x"),
+		} {
+			g.send(0, c).wantsProblem(400, "key-invalid")
+		}
+	})
+}
