@@ -130,7 +130,7 @@ type deadlineRecorder struct{ *httptest.ResponseRecorder }
 func (deadlineRecorder) SetWriteDeadline(time.Time) error { return nil }
 
 // finds reports whether a request that causes these commands finds each record that the release found for it.
-// It may check more subjects, store another of them, and a second fingerprint where a webhook's event has one.
+// It may check more subjects, store another of them, and other fingerprints for a webhook's event.
 // A plain key may be refused instead, as it then does not run again either.
 func (got identityRow) finds(was identityRow) bool {
 	if strings.Contains(got.response, "use a random key") {
@@ -142,6 +142,9 @@ func (got identityRow) finds(was identityRow) bool {
 	forgotten := slices.ContainsFunc(was.Tried, func(place string) bool { return !slices.Contains(got.Tried, place) })
 	if was.isWebhook {
 		got.Claim.FormerFingerprint = was.Claim.FormerFingerprint
+		if old := was.Claim.Fingerprint; old != "" && slices.Contains(got.Tried, was.Claim.FormerNamespace+" "+old[:16]) {
+			got.Claim.Fingerprint = old
+		}
 	}
 	if got.Claim.Subject == was.Claim.Subject && got.Claim.Expired != was.Claim.Expired {
 		return false

@@ -11,6 +11,7 @@ import (
 
 	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/gateway/identity"
+	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
@@ -92,6 +93,37 @@ func TestAnEventMayHaveAnyID(t *testing.T) {
 			post("/header", "", "x", "X-Delivery", "a", "X-Delivery", "b"), post("/other", "order 7 paid", "x"),
 		} {
 			g.send(0, c).wantsProblem(400, "key-invalid")
+		}
+	})
+}
+
+func TestTheNamespaceSaysWhetherAnEventsQueryCounts(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		g, log := startLogged(t, func(c *Config) {
+			c.Routes = []Route{{Path: "/preset", Preset: config.PresetWebhook}, {Path: "/signed", Preset: config.PresetWebhook, Namespace: "path"}}
+		})
+		g.send(0, post("/preset?shop=1", "k", "x")).wants(200).first()
+		g.send(0, post("/preset?shop=2", "k", "x")).wants(200).first()
+		g.send(0, post("/signed?signature=1", "k", "x")).wants(200).first()
+		g.send(0, post("/signed?signature=2", "k", "x")).wants(200).replay()
+		if strings.Contains(log.String(), "WARN") {
+			t.Errorf("the log is %s", log)
+		}
+		g.send(0, post("/signed?signature=3", "k", "another body")).wants(200).replay()
+	})
+}
+
+func TestARedeliveryFindsTheRecordOfRelease0180(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		g := startRig(t, 1, func(c *Config) {
+			c.Routes = []Route{{Path: "/push", Preset: config.PresetWebhook, Namespace: "shared"}}
+		})
+		event := rules.NewDigest().Add([]byte("event")).Add([]byte("/push")).Add([]byte("token=t")).Sum(nil)
+		g.storedByRelease0180("k", fingerprintOfRelease0180("/push", "token=t", "", "x"), event)
+		for _, body := range []string{"x", "another body"} {
+			g.send(0, post("/push?token=t", "k", body)).wants(200).replay().wantsBody("done")
 		}
 	})
 }
