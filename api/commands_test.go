@@ -25,7 +25,7 @@ func (s *service) command(c *fsm.Command, headers ...string) *answer {
 // outcome returns the outcome of a command, and checks its code.
 func (a *answer) outcome(want fsm.Code) *fsm.Outcome {
 	a.t.Helper()
-	a.wants(200).wantsHeader("Content-Type", wire.CommandType).wantsHeader(wire.ClusterHeader, fmt.Sprint("; level=", fsm.FeatureLevel)) // the cluster is "test"
+	a.wants(200).wantsHeader("Content-Type", wire.CommandType).wantsHeader(wire.ClusterHeader, fmt.Sprint("; level=", fsm.FeatureLevel, "; ttl=86400")) // the cluster is "test"
 	o := new(fsm.Outcome)
 	if err := o.UnmarshalVT([]byte(a.body)); err != nil || o.Code != want {
 		a.t.Fatalf("outcome %v (%v), want %v", o, err, want)

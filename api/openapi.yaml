@@ -1341,7 +1341,7 @@ components:
       description: "The nodes that have not confirmed the change of the token, such as `n2, n3`. Absent if all have."
       schema: {type: string}
     ClusterAndLevel:
-      description: "The id of the cluster, and its feature level: `0198c0de-0000-7000-8000-000000000001; level=2`."
+      description: "The id of the cluster, its feature level, and the node's `--ttl` in seconds: `0198c0de-0000-7000-8000-000000000001; level=2; ttl=86400`."
       required: true
       schema: {type: string}
     EchoedKey:

@@ -62,7 +62,7 @@ func TestTheDigestHasEverySettingOfARequest(t *testing.T) {
 	known := map[string]bool{}
 	for _, name := range []string{
 		"Cluster", "Upstreams", "Routes", "Service", "HealthPath", "ThirdParty", "AccessLog", "Default", "UpstreamHost", "IdleTimeout", "MaxBuffered",
-		"MaxWaitersPerKey", "MaxWait", "MaxInFlight", "MaxInFlightPerNamespace", "MaxWaiters", "Dial", "Metrics", "Audit", "Log",
+		"MaxWaitersPerKey", "MaxWait", "MaxInFlight", "MaxInFlightPerNamespace", "MaxWaiters", "NodesTTL", "Dial", "Metrics", "Audit", "Log",
 	} {
 		known[name] = true
 	}
