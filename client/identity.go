@@ -9,6 +9,7 @@ import (
 	"mime"
 	"net/http"
 	"net/url"
+	"reflect"
 	"slices"
 	"strings"
 
@@ -24,6 +25,9 @@ import (
 // Authorization has a namespace of its own, so a retry with a renewed token runs again. Requests with
 // neither Authorization nor Cookie share one namespace. A request with only a Cookie is refused, since the
 // cookie may say who the caller is.
+//
+// Guests share a namespace, and so do users who share a Basic password and log in with a cookie. So if
+// Namespace is this function, the middleware refuses their keys that are not random, such as order-1.
 func AuthorizationNamespace(r *http.Request) (string, error) {
 	if lines := r.Header.Values("Authorization"); slices.ContainsFunc(lines, func(s string) bool { return s != "" }) {
 		d := rules.NewDigest()
@@ -40,6 +44,16 @@ func AuthorizationNamespace(r *http.Request) (string, error) {
 
 // sharedNamespace is that of all callers without a credential.
 const sharedNamespace = "default"
+
+// sharesNamespace reports whether other callers may have the namespace of r. A Namespace of the
+// service's own is trusted to tell callers apart, or to let them share keys on purpose.
+func (m *middleware) sharesNamespace(r *http.Request, namespace string) bool {
+	if reflect.ValueOf(m.cfg.Namespace).Pointer() != reflect.ValueOf(AuthorizationNamespace).Pointer() {
+		return false
+	}
+	_, _, isBasic := r.BasicAuth()
+	return namespace == sharedNamespace || isBasic && r.Header.Get("Cookie") != ""
+}
 
 // namespaceOf returns whose key it is, or "" if r does not say. "bearer  t" and "Bearer t" are one
 // caller, so namespace is what cfg.Namespace returns for the usual spelling, "Bearer t". asSent is

@@ -325,6 +325,24 @@ func TestANamespaceHasItsOwnKeys(t *testing.T) {
 	})
 }
 
+func TestCallersWhoShareANamespaceNeedRandomKeys(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		const basic, random = "Authorization: Basic dHJhZGU6b3Blbg==", "6f1c2a9e-77b0-4c3d-9a55-0d2b1e7c8f34"
+		s := serve(t, created, func(cfg *client.MiddlewareConfig) { cfg.Namespace = client.AuthorizationNamespace })
+		s.post("order-1", "a").refused(400, client.ErrNamespaceRequired)
+		s.post("order-1", "a", basic, "Cookie: session=ann").refused(400, client.ErrNamespaceRequired)
+		s.ran(0)
+		s.post(random, "a").is(201, "order a", false)
+		s.post(random, "a", basic, "Cookie: session=ann").is(201, "order a", false)
+		s.post("order-1", "a", basic).is(201, "order a", false)
+		s.post("order-1", "a", "Authorization: Bearer t", "Cookie: theme=dark").is(201, "order a", false)
+
+		s = serve(t, created, func(cfg *client.MiddlewareConfig) { cfg.Namespace = withShortKeys })
+		s.post("order-1", "a").is(201, "order a", false)
+		s.post(random, "a").is(201, "order a", true)
+	})
+}
+
 func TestAFingerprintOfOnesOwn(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		s := serve(t, created, func(cfg *client.MiddlewareConfig) {

@@ -35,7 +35,7 @@ func serve(t *testing.T, h http.HandlerFunc, change ...func(*client.MiddlewareCo
 
 func serveOn(t *testing.T, c *client.Client, h http.HandlerFunc, change ...func(*client.MiddlewareConfig)) *service {
 	t.Helper()
-	cfg := client.MiddlewareConfig{Namespace: client.AuthorizationNamespace, Log: slog.New(slog.NewTextHandler(t.Output(), nil))}
+	cfg := client.MiddlewareConfig{Namespace: withShortKeys, Log: slog.New(slog.NewTextHandler(t.Output(), nil))}
 	for _, f := range change {
 		f(&cfg)
 	}
@@ -47,6 +47,9 @@ func serveOn(t *testing.T, c *client.Client, h http.HandlerFunc, change ...func(
 	s.http.Config.ErrorLog = slog.NewLogLogger(slog.DiscardHandler, slog.LevelInfo)
 	return s
 }
+
+// withShortKeys is AuthorizationNamespace, but lets guests use keys that are not random.
+func withShortKeys(r *http.Request) (string, error) { return client.AuthorizationNamespace(r) }
 
 func oneUser(*http.Request) (string, error) { return "user 7", nil }
 

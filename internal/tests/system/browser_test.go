@@ -116,7 +116,8 @@ func TestAPageOfAnotherOriginReadsReplaysAndRefusals(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Cleanup(c.CloseIdleConnections)
-	middleware := onced.Middleware(c, onced.MiddlewareConfig{Namespace: onced.AuthorizationNamespace, CORSOrigins: []string{listed}})(http.HandlerFunc(orderService))
+	oneUser := func(*http.Request) (string, error) { return "user 7", nil }
+	middleware := onced.Middleware(c, onced.MiddlewareConfig{Namespace: oneUser, CORSOrigins: []string{listed}})(http.HandlerFunc(orderService))
 	services := map[string]string{"gateway": "http://" + gateway, "middleware": serve(t, middleware)}
 	plans[0].Store(&plan{Services: services, Own: "first", Next: other})
 	plans[1].Store(&plan{Services: services, Own: "second"})

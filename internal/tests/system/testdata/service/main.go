@@ -33,5 +33,6 @@ func main() {
 		w.WriteHeader(http.StatusCreated)
 		fmt.Fprintf(w, "run %d of process %d", runs.Add(1), os.Getpid())
 	})
-	log.Fatal(http.Serve(l, client.Middleware(c, client.MiddlewareConfig{Namespace: client.AuthorizationNamespace})(handler)))
+	withShortKeys := func(r *http.Request) (string, error) { return client.AuthorizationNamespace(r) } // also for guests
+	log.Fatal(http.Serve(l, client.Middleware(c, client.MiddlewareConfig{Namespace: withShortKeys})(handler)))
 }
