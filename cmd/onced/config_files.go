@@ -20,7 +20,7 @@ func (c *serveCmd) readFiles() error { return c.readSharedFiles(c.TLS, c.NodeID)
 
 // readFiles reads the files that a gateway reads at its start.
 func (c *gatewayCmd) readFiles() error {
-	if _, _, err := c.Credentials.Read(); err != nil {
+	if _, _, err := c.readCredentials(); err != nil {
 		return err
 	}
 	return c.readSharedFiles("", "")

@@ -57,7 +57,7 @@ const settingsHelp = "Each flag --some-name can also be set with the environment
 // sharedFlags are the flags that onced serve and onced gateway have in common.
 type sharedFlags struct {
 	Config     string        `type:"path" placeholder:"FILE" help:"YAML configuration file. It can set any other flag, and define the gateway's routes."`
-	Insecure   bool          `help:"Allow plaintext connections with other hosts. Use this only on a trusted network. A gateway then accepts client requests and sends its token without TLS, and logs no warning. On a node, anyone who can reach the API has admin rights."`
+	Insecure   bool          `help:"Allow plaintext connections with other hosts. Use this only on a trusted network. A gateway then accepts client requests and sends its token without TLS. On a node, anyone who can reach the API has admin rights."`
 	DrainDelay time.Duration `default:"0s" help:"On shutdown, how long to fail readiness checks while still accepting connections, so that a load balancer can stop sending traffic. At most 15s."`
 	LogLevel   slog.Level    `default:"info" help:"Minimum log level: debug, info, warn or error."`
 	LogFormat  string        `default:"text" enum:"text,json" help:"Log format: text or json."`

@@ -4,13 +4,15 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"io"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync/atomic"
 	"testing"
-	"testing/synctest"
+	"time"
 )
 
 func TestACommandAsksWithTheTokenItIsGiven(t *testing.T) {
@@ -73,26 +75,41 @@ func TestACommandAsksWithTheTokenItIsGiven(t *testing.T) {
 	}
 }
 
-// TestATokenInPlainTextGetsAWarning runs commands that are cancelled before they connect.
-func TestATokenInPlainTextGetsAWarning(t *testing.T) {
-	t.Setenv("ONCED_TOKEN", "onced_a_variable")
-	for _, tc := range []struct {
-		args  string
-		warns bool
-	}{
-		{"--addr 127.0.0.1:8001,192.0.2.1:8001", true},
-		{"--addr http://n1:8001", true},
-		{"--addr http://n1:8001 --insecure", false},
-		{"--addr https://n1:8001,localhost:8001,[::1]:8001", false},
-	} {
-		synctest.Test(t, func(t *testing.T) { // an interrupted command has only a second to read its flags
-			interrupted, cancel := context.WithCancel(t.Context())
-			cancel()
-			var stderr bytes.Buffer
-			err := run(interrupted, append([]string{"key", "get", "k"}, strings.Fields(tc.args)...), nil, new(bytes.Buffer), &stderr)
-			if got := stderr.String(); err == nil || strings.HasPrefix(got, "Warning: the token is sent to ") != tc.warns {
-				t.Errorf("%s: warned %q (%v), want a warning: %t", tc.args, got, err, tc.warns)
-			}
-		})
+func TestATokenIsSentInPlainTextOnlyToLoopbackOrWithInsecure(t *testing.T) {
+	var tokens atomic.Int32
+	node := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.Header.Get("Authorization") != "" {
+			tokens.Add(1)
+		}
+		w.WriteHeader(http.StatusForbidden)
+	}))
+	defer node.Close()
+	local := node.Listener.Addr().String()
+	other := strings.Replace(local, "127.0.0.1", "0.0.0.0", 1) // it counts as another host, but reaches the same listener
+	const refusal = "in plain text: pass the output of `onced cert ca` with --tls, or pass --insecure"
+	try := func(line string, refused, sent bool) {
+		t.Helper()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute) // ends a --wait that misses the refusal
+		defer cancel()
+		tokens.Store(0)
+		err := run(ctx, strings.Fields(line), strings.NewReader("{}"), io.Discard, io.Discard)
+		if strings.Contains(fmt.Sprint(err), refusal) != refused || tokens.Load() > 0 != sent {
+			t.Errorf("%s: error %v, and %d tokens were sent", line, err, tokens.Load())
+		}
 	}
+	try("key get k --addr "+other, false, false) // without a token
+	t.Setenv("ONCED_TOKEN", "onced_a_variable")
+	for _, command := range []string{"key get k", "status", "status --wait 1h", "backup -", "resource import -"} {
+		try(command+" --addr "+other, true, false)
+		try(command+" --addr http://"+other, true, false)
+		try(command+" --insecure --addr "+other, false, true)
+		try(command+" --addr "+local, false, true)
+	}
+	try("key get k --addr "+local+","+other, true, false)
+	try("key get k --addr https://"+other, false, false)
+	try("backup --check - --addr "+other, false, false)
+
+	gateway := "config gateway --read-files --service shop --upstream " + node.URL + " --nodes " + other
+	try(gateway, true, false)
+	try(gateway+" --insecure", false, false)
 }

@@ -70,6 +70,7 @@ func setUpScript(env *testscript.Env) error {
 	for name, value := range map[string]any{
 		"REPO": root, "HTTP": fmt.Sprintf("127.0.0.1:%d", base), "RAFT": fmt.Sprintf("127.0.0.1:%d", base+1),
 		"HTTP2": fmt.Sprintf("127.0.0.1:%d", base+2), "RAFT2": fmt.Sprintf("127.0.0.1:%d", base+3),
+		"FAR_HTTP2":       fmt.Sprintf("0.0.0.0:%d", base+2), // the same port, at an address that counts as another host's
 		"ONCED_HTTP_BASE": base + 3, "ONCED_RAFT_BASE": base + 6, "ONCED_GATEWAY_BASE": base + 9, "ONCED_CLUSTER_DIR": filepath.Join(env.WorkDir, "cluster"),
 		"CLUSTER1": fmt.Sprintf("127.0.0.1:%d", base+4), "CLUSTER2": fmt.Sprintf("127.0.0.1:%d", base+5), "CLUSTER3": fmt.Sprintf("127.0.0.1:%d", base+6),
 		"GATEWAY1": fmt.Sprintf("127.0.0.1:%d", base+10), "GATEWAY2": fmt.Sprintf("127.0.0.1:%d", base+11), "GATEWAY3": fmt.Sprintf("127.0.0.1:%d", base+12),

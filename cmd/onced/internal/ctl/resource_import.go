@@ -54,7 +54,7 @@ func (c *resourceImportCmd) connect(s *console.Session) (*importer.Cluster, erro
 	if err != nil {
 		return nil, err
 	}
-	cfg := client.Config{Token: token, Timeout: c.Timeout, Insecure: true} // PlainTextWarning has run
+	cfg := client.Config{Token: token, Timeout: c.Timeout, Insecure: true} // the read below refuses a token in plain text
 	for _, addr := range c.Addr {
 		scheme, hostPort, err := c.base(addr)
 		if err != nil {

@@ -435,7 +435,7 @@ const pollEvery = 100 * time.Millisecond
 func (c *StatusCmd) awaitReady(ctx context.Context) error {
 	var firstCluster string
 	for _, addr := range c.Addr {
-		one := target{reach: reach{[]string{addr}, ProbeTimeout}, Credentials: c.Credentials}
+		one := target{reach: reach{[]string{addr}, ProbeTimeout}, Credentials: c.Credentials, Insecure: c.Insecure}
 		last := errors.New("no response")
 		for {
 			err := one.call(ctx, http.MethodGet, "/readyz", nil, nil, nil)
@@ -448,7 +448,7 @@ func (c *StatusCmd) awaitReady(ctx context.Context) error {
 			if errors.Is(ctx.Err(), context.Canceled) {
 				return ctx.Err()
 			}
-			if refused, ok := errors.AsType[*problem](err); errors.Is(err, errPlainText) || (ok && refused.Status < http.StatusInternalServerError) {
+			if refused, ok := errors.AsType[*problem](err); errors.Is(err, errPlainText) || errors.Is(err, errExposed) || (ok && refused.Status < http.StatusInternalServerError) {
 				return fmt.Errorf("not waiting, because the error is permanent: %w", err)
 			}
 			if !engine.Sleep(ctx, pollEvery) {
@@ -494,7 +494,7 @@ func (t *target) checkOneCluster(ctx context.Context, timeout time.Duration) err
 	var asking sync.WaitGroup
 	for i, addr := range t.Addr {
 		asking.Go(func() {
-			one := target{reach: reach{[]string{addr}, timeout}, Credentials: t.Credentials}
+			one := target{reach: reach{[]string{addr}, timeout}, Credentials: t.Credentials, Insecure: t.Insecure}
 			_, status, _ := one.status(ctx)
 			ids[i] = status.ClusterID
 		})

@@ -139,6 +139,16 @@ func (c *Credentials) tokenFrom() string {
 	return tokenVariable
 }
 
+// refusePipes stops a command before its first request, because its second would find the pipe empty.
+func (c *Credentials) refusePipes() error {
+	for _, path := range []string{c.TLS, c.TokenFile} {
+		if info, err := os.Stat(path); err == nil && info.Mode()&fs.ModeNamedPipe != 0 {
+			return fmt.Errorf("%s is a pipe, and each request reads this file: use a regular file, or ONCED_TOKEN for a token", path)
+		}
+	}
+	return nil
+}
+
 // Read returns what a command needs to call a node: the file of --tls or nil, and the token or "".
 func (c *Credentials) Read() (file *cert.File, token string, err error) {
 	if c.TLS != "" {
