@@ -7,7 +7,6 @@ import (
 	"testing/synctest"
 
 	"github.com/onced/onced/gateway"
-	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
@@ -23,7 +22,7 @@ func TestTheFirstPaymentOfAGatewayIsFoundInEveryScope(t *testing.T) {
 		service, _ := url.Parse(virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusCreated) })).URL)
 		g, err := gateway.New(gateway.Config{
 			Cluster: connect(t, nodes, nil), Upstreams: []*url.URL{service}, Dial: virtual.DialContext, Log: testLog(t),
-			Routes: []gateway.Route{{Path: "/charges", Preset: config.PresetPayment}},
+			Routes: []gateway.Route{{Path: "/charges", Preset: "payment"}},
 		})
 		if err != nil {
 			t.Fatal(err)
