@@ -1,5 +1,6 @@
 // Calls the client as JavaScript may, whatever the types say, and from inside of other work.
 import assert from "node:assert/strict";
+import { spawnSync } from "node:child_process";
 import { once } from "node:events";
 import { IncomingMessage } from "node:http";
 import { createRequire } from "node:module";
@@ -11,6 +12,8 @@ import { NothingDone, Onced } from "onced";
 const required = createRequire(import.meta.url)("onced");
 assert.equal(required.Onced, Onced);
 assert.equal(required.NothingDone, NothingDone);
+const onNode24 = 'Object.defineProperty(process.versions, "node", { value: "24.1.0" }); require("onced")';
+assert.match(spawnSync(process.execPath, ["-e", onNode24], { encoding: "utf8" }).stderr, /needs Node.js 26 or newer, and this is 24.1.0/);
 
 const onced = new Onced({ nodes: process.argv.slice(2) });
 let keys = 0;
@@ -48,6 +51,7 @@ for (const work of [
   () => assert.fail, () => (function* () {})(), () => ({ parcels: [Promise.resolve()] }), () => ({ "@@observable"() {} }), () => new Error("it broke"),
   () => new Set([1]).values().map(assert.fail), () => ({ sent: [1].values().flatMap(assert.fail) }), () => Iterator.from({ next: assert.fail }),
   () => Iterator.concat([1].values().map(assert.fail)), () => (async function* () {})(), () => Readable.from([1]).map(assert.fail),
+  () => ReadableStream.from([1].values().map(assert.fail)), () => ({ *[Symbol.iterator]() {} }), () => new Map([[1, [1].values().map(assert.fail)]]),
   mail, () => mail().catch((error) => error), () => earlier, () => onced.once(fresh(), fail(constant)),
 ]) {
   const key = fresh();
@@ -57,10 +61,13 @@ for (const work of [
 }
 
 // These only resemble an iterator. Their work is done.
-assert.deepEqual(await onced.once(fresh(), () => ({ next: "page-2" })), { next: "page-2" });
-const responded = fresh();
-await assert.rejects(onced.once(responded, () => new IncomingMessage()), { code: "response-not-kept" });
-assert.equal(await next(responded), "response-not-kept");
+const page = { next: "page-2", readableObjectMode: true, items: ["a", [1]] };
+assert.deepEqual(await onced.once(fresh(), () => page), page);
+for (const result of [new IncomingMessage(), { next() {} }, new Map([[1, 2]]), Buffer.from("a")]) {
+  const key = fresh();
+  await assert.rejects(onced.once(key, () => result), { code: "response-not-kept" });
+  assert.equal(await next(key), "response-not-kept");
+}
 
 // Each of these says itself that it has done nothing.
 for (const work of [() => mail().catch((cause) => { throw new NothingDone("nor has this", { cause }); }), () => new NothingDone(), fail(constant), fail(constant)]) {

@@ -2,9 +2,11 @@
 
 import asyncio
 import contextvars
+import csv
 import io
 import itertools
 import pickle
+import sqlite3
 import sys
 import unittest
 import uuid
@@ -85,7 +87,7 @@ pool, constant = futures.ThreadPoolExecutor(1), NothingDone("declined")
 earlier = pool.submit(mail, None).exception()
 for n, work in enumerate([
     lambda claim: free, lambda claim: coroutine(claim), lambda claim: generator(claim), lambda claim: map(free, [1]),
-    lambda claim: itertools.starmap(free, [(1,)]), lambda claim: enumerate(map(free, [1])),
+    lambda claim: itertools.starmap(free, [(1,)]), lambda claim: csv.reader(map(free, [1])),
     lambda claim: {"parcels": [futures.Future()]}, lambda claim: ValueError("it broke"),
     mail, lambda claim: pool.submit(mail, claim).result(), lambda claim: asyncio.run(mail_on_loop(claim)),
     lambda claim: fail(earlier), lambda claim: fail(pickle.loads(pickle.dumps(earlier))),
@@ -96,9 +98,9 @@ for n, work in enumerate([
     assert outcome(onced.once, key, free, settle=work, wait="1ms") == "outcome-unknown", n
     assert outcome(onced.once, key, free) == "outcome-unknown", n
 
-# A file is an iterator too, but its work is done.
-key = next(keys)
-assert outcome(onced.once, key, lambda claim: io.BytesIO()) == "response-not-kept"
+# A file and a cursor are iterators too, but their work is done.
+for work in lambda claim: io.BytesIO(), lambda claim: sqlite3.connect(":memory:").execute("create table orders (id)"):
+    assert outcome(onced.once, next(keys), work) == "response-not-kept"
 
 # Each of these says itself that it has done nothing.
 for n, work in enumerate([nor_has_this, lambda claim: NothingDone(), lambda claim: fail(constant), lambda claim: fail(constant)]):

@@ -29,8 +29,8 @@ def why_not_done(result: Any) -> BaseException | None:
     parts, seen = [result], set()
     while not lazy and parts:
         result = parts.pop()
-        # Other iterators, such as an HTTP response or a database cursor, are the result of work.
-        iterator = isinstance(result, (Iterator, AsyncIterator)) and type(result).__module__ in ("builtins", "itertools")
+        # A file, an HTTP response and a database cursor are iterators too, but the result of work.
+        iterator = isinstance(result, (Iterator, AsyncIterator)) and not (hasattr(result, "read") or hasattr(result, "fetchall"))
         lazy = iterator or inspect.isawaitable(result) or isinstance(result, futures.Future)
         if isinstance(result, (list, tuple, dict)) and id(result) not in seen:
             seen.add(id(result))
