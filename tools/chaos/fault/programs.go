@@ -21,7 +21,7 @@ func Installed(kinds []string) error {
 }
 
 // Program is a program that must be installed.
-type Program struct{ Name, Package string } // Package is Debian's
+type Program struct{ Name, Package string } // Package is Debian's, if that is recent enough
 
 // Find returns an error if a program is missing. It names the missing programs, their packages,
 // and what can be done instead.
@@ -29,12 +29,18 @@ func Find(programs []Program, instead string) error {
 	var missing, packages []string
 	for _, p := range programs {
 		if _, err := exec.LookPath(p.Name); err != nil {
-			missing, packages = append(missing, p.Name), append(packages, p.Package)
+			missing = append(missing, p.Name)
+			if p.Package != "" {
+				packages = append(packages, p.Package)
+			}
 		}
 	}
 	if len(missing) == 0 {
 		return nil
 	}
-	return fmt.Errorf("not installed: %s. Install them (apt-get install %s), or %s",
-		strings.Join(missing, ", "), strings.Join(packages, " "), instead)
+	how := ""
+	if len(packages) > 0 {
+		how = " (apt-get install " + strings.Join(packages, " ") + ")"
+	}
+	return fmt.Errorf("not installed: %s. Install them%s, or %s", strings.Join(missing, ", "), how, instead)
 }

@@ -53,7 +53,7 @@ var starters = map[string]func(*Users, context.Context) error{
 // programs has the programs that a kind of user needs.
 var programs = map[string][]fault.Program{
 	"haproxy": {{Name: "haproxy", Package: "haproxy"}},
-	"node":    {{Name: "node", Package: "nodejs"}, {Name: "npm", Package: "npm"}},
+	"node":    {{Name: "node"}, {Name: "npm"}}, // Debian's packages are too old
 	"python":  {{Name: "python3", Package: "python3"}},
 }
 
@@ -63,7 +63,11 @@ func Installed(chosen []string) error {
 	for _, kind := range chosen {
 		needed = append(needed, programs[kind]...)
 	}
-	return fault.Find(needed, "choose other clients with --only")
+	instead := "choose other clients with --only"
+	if slices.Contains(chosen, "node") {
+		instead += ". The client node needs Node.js 26 from https://nodejs.org"
+	}
+	return fault.Find(needed, instead)
 }
 
 // StartUsers starts users of the given kinds: gateway, haproxy, go, node and python.
