@@ -166,6 +166,9 @@ func (n *Node) Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error
 	if err := n.checkIntact(); err != nil {
 		return nil, err
 	}
+	if o, err := n.confirmStored(ctx, c); o != nil || err != nil {
+		return o, err
+	}
 	// A node that is cut off gives up early, so that the caller can try another. But the release of an
 	// undelivered grant (Unanswered) has no caller who could.
 	if !c.Unanswered {

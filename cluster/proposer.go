@@ -2,7 +2,6 @@ package cluster
 
 import (
 	"context"
-	"slices"
 	"sync"
 	"time"
 
@@ -14,37 +13,11 @@ import (
 )
 
 const (
-	// maxBatchBytes and maxBatchCommands bound one log entry. A batch holds
-	// at least one command, also beside urgent ones. Raft suggests entries of 512 KiB at most
-	// (raft.SuggestedMaxDataSize), as larger ones delay heartbeats.
-	maxBatchBytes    = 512 << 10
-	maxBatchCommands = 1024
-	// maxProposals and maxQueuedBytes bound the queue. Its last command may exceed maxQueuedBytes.
-	maxProposals   = 16384
-	maxQueuedBytes = 256 << 20
 	// enqueueTimeout bounds the wait for raft to accept an entry. After it the entry is dropped.
 	enqueueTimeout = time.Second
 	// maxGatherTime bounds the wait for more commands of the next entry.
 	maxGatherTime = 5 * time.Millisecond
 )
-
-// proposal is one command on its way into the log. done is called once, and must not block.
-type proposal struct {
-	command  []byte // encoded fsm.Command
-	done     func(rpc.Result)
-	queued   time.Time
-	notAfter int64 // that of the command
-}
-
-// isUrgent reports whether a command goes before the other commands in the queue. Three overloaded nodes keep nine entries of new
-// keys there (admit.go). With syncs of 200 ms that is 2 s, too long for the renewal of a lease of 5 s.
-//
-// A RELEASE or a READ must keep its place: if it passed a copy of a claim, that copy would take the key again, unseen
-// (abandon.go). A claim that a RENEW or a COMPLETE has passed finds the key held, or gets a replay.
-func isUrgent(command []byte) bool {
-	kind := fsm.KindOf(command)
-	return kind == fsm.Kind_RENEW || kind == fsm.Kind_COMPLETE
-}
 
 // proposer packs commands into log entries on the leader (group commit). One entry is in flight
 // at a time, and the commands that arrive meanwhile share the next one. With two in flight, there
@@ -65,17 +38,16 @@ type proposer struct {
 	raft    *raft.Raft
 	stamp   func() (ms int64, ok bool) // cluster time for the next entry (package clock)
 	met     *metrics
+	repeats repeats
 
 	wake        chan struct{} // depth 1: there may be something to send
 	gatherTimer *time.Timer   // fires when the next entry has waited for long enough
 	wg          sync.WaitGroup
 
-	mu          sync.Mutex
-	queue       []proposal
-	urgent      int  // so many commands at the start of queue are urgent
-	queuedBytes int  // bytes of the commands in queue
-	open        bool // this node leads, and a majority of the voters has sent it their time
-	wanted      int  // the next entry waits until so many commands are queued; 0: it does not wait
+	mu     sync.Mutex
+	queue  queue
+	open   bool // this node leads, and a majority of the voters has sent it their time
+	wanted int  // the next entry waits until so many commands are queued; 0: it does not wait
 }
 
 func newProposer(ctx context.Context, r *raft.Raft, stamp func() (int64, bool), met *metrics) *proposer {
@@ -87,22 +59,19 @@ func newProposer(ctx context.Context, r *raft.Raft, stamp func() (int64, bool), 
 // propose queues a command. If the proposer is not open, or the queue is full, it answers the
 // command at once as not applied.
 func (p *proposer) propose(pr proposal) {
+	if p.repeats.join(&pr) {
+		return
+	}
 	pr.notAfter = fsm.NotAfterOf(pr.command)
 	p.mu.Lock()
-	if !p.open || len(p.queue) >= maxProposals || p.queuedBytes >= maxQueuedBytes {
+	if !p.open || p.queue.isFull() {
 		p.mu.Unlock()
 		pr.done(rpc.Result{Verdict: rpc.NotApplied})
 		return
 	}
 	pr.queued = time.Now()
-	if isUrgent(pr.command) {
-		p.queue = slices.Insert(p.queue, p.urgent, pr)
-		p.urgent++
-	} else {
-		p.queue = append(p.queue, pr)
-	}
-	p.queuedBytes += len(pr.command)
-	if len(p.queue) == max(p.wanted, 1) { // the first command, or the last one that the entry waits for
+	p.queue.add(pr)
+	if p.queue.length == max(p.wanted, 1) { // the first command, or the last one that the entry waits for
 		p.wanted = 0
 		signal(p.wake)
 	}
@@ -116,7 +85,7 @@ func (p *proposer) setOpen(open bool) {
 	p.open = open && p.context.Err() == nil
 	var refused []proposal
 	if !p.open {
-		refused, p.queue, p.urgent, p.queuedBytes = p.queue, nil, 0, 0
+		refused = p.queue.remove(func(int, proposal) bool { return true })
 	}
 	p.mu.Unlock()
 	for _, pr := range refused {
@@ -153,18 +122,8 @@ func (p *proposer) dropExpired() {
 	if !ok {
 		return
 	}
-	var expired []proposal
 	p.mu.Lock()
-	p.queue = slices.DeleteFunc(p.queue, func(pr proposal) bool {
-		if pr.notAfter == 0 || now <= pr.notAfter {
-			return false
-		}
-		if isUrgent(pr.command) {
-			p.urgent--
-		}
-		expired, p.queuedBytes = append(expired, pr), p.queuedBytes-len(pr.command)
-		return true
-	})
+	expired := p.queue.remove(func(_ int, pr proposal) bool { return pr.notAfter != 0 && pr.notAfter < now })
 	p.mu.Unlock()
 	for _, pr := range expired {
 		p.met.queueSeconds.Observe(time.Since(pr.queued).Seconds())
@@ -177,25 +136,10 @@ func (p *proposer) dropExpired() {
 func (p *proposer) nextBatch() []proposal {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if len(p.queue) == 0 || p.wanted > 0 {
+	if p.wanted > 0 {
 		return nil
 	}
-	n, size := 0, 0
-	for n < len(p.queue) && n < maxBatchCommands {
-		more := len(p.queue[n].command)
-		// The first command that is not urgent need not fit, or a steady trickle of renewals would keep a large one out for ever.
-		if n > 0 && size+more > maxBatchBytes && (n != p.urgent || size > maxBatchBytes) {
-			break
-		}
-		n, size = n+1, size+more
-	}
-	p.queuedBytes, p.urgent = p.queuedBytes-size, max(p.urgent-n, 0)
-	batch := p.queue[:n:n]
-	p.queue = p.queue[n:]
-	if len(p.queue) == 0 {
-		p.queue = nil // the batch owns the array now
-	}
-	return batch
+	return p.queue.removeBatch()
 }
 
 // proposeBatch gives an entry to raft, and waits until it is applied. Its commands are then
@@ -228,8 +172,8 @@ func (p *proposer) proposeBatch(batch []proposal) {
 func (p *proposer) gather(answered int, took time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	wanted := (len(p.queue) + answered) * 3 / 5
-	if len(p.queue) >= wanted {
+	wanted := (p.queue.length + answered) * 3 / 5
+	if p.queue.length >= wanted {
 		signal(p.wake)
 		return
 	}
@@ -256,7 +200,6 @@ func answerBatch(batch []proposal, future raft.ApplyFuture, err error) {
 			pr.done(rpc.Result{Verdict: verdictOf(err)})
 		}
 	}
-	clear(batch) // the queue may share its array, which would keep the commands and their results in memory
 }
 
 // verdictOf translates raft's error for an entry without outcomes. Only errors from before raft

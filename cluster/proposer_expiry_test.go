@@ -125,7 +125,7 @@ func TestExpiredCommandsLeaveTheOthersInOrder(t *testing.T) {
 		command, _ := fsm.CheckCommand(pr.command)
 		sent += command.Key
 	}
-	if tooLate != "1a" || sent != "23bc" || p.queuedBytes != 0 {
-		t.Errorf("%q are too late, %q are sent, and %d bytes are left", tooLate, sent, p.queuedBytes)
+	if tooLate != "1a" || sent != "23bc" || p.queue.bytes != 0 {
+		t.Errorf("%q are too late, %q are sent, and %d bytes are left", tooLate, sent, p.queue.bytes)
 	}
 }

@@ -9,7 +9,6 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/onced/onced/cluster/rpc"
-	"github.com/onced/onced/fsm"
 )
 
 // gathering returns a proposer between two entries. The last one took 20 ms, and had so many
@@ -105,32 +104,5 @@ func TestOnlyErrorsFromBeforeTheLogMeanNotApplied(t *testing.T) {
 		if got := verdictOf(err); got != want {
 			t.Errorf("%v: verdict %d, want %d", err, got, want)
 		}
-	}
-}
-
-func TestUrgentCommandsGoFirstAndStarveNoLargeOne(t *testing.T) {
-	p := &proposer{open: true, wake: make(chan struct{}, 1)}
-	queue := func(kind fsm.Kind, key string, size int) {
-		command, _ := (&fsm.Command{Kind: kind, Key: key, Fingerprint: make([]byte, size)}).MarshalVT()
-		p.propose(proposal{command: command})
-	}
-	next := func() (names string) {
-		for _, pr := range p.nextBatch() {
-			var c fsm.Command
-			_ = c.UnmarshalVT(pr.command)
-			names += c.Key
-		}
-		return names
-	}
-	queue(fsm.Kind_CREATE, "A", maxBatchBytes)
-	queue(fsm.Kind_CLAIM, "b", 0)
-	queue(fsm.Kind_COMPLETE, "1", 0)
-	queue(fsm.Kind_RENEW, "2", 0)
-	first := next()
-	queue(fsm.Kind_RENEW, "3", 0)
-	queue(fsm.Kind_RELEASE, "c", 0)
-	queue(fsm.Kind_READ, "d", 0)
-	if second := next(); first != "12A" || second != "3bcd" {
-		t.Errorf("the entries are %q and %q", first, second)
 	}
 }

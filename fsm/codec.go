@@ -112,19 +112,29 @@ func KindOf(command []byte) Kind {
 
 // NotAfterOf returns the field NotAfter of an encoded command, or 0, without decoding the rest.
 func NotAfterOf(command []byte) int64 {
-	const notAfter protowire.Number = 3
+	ms, _ := protowire.ConsumeVarint(encodedField(command, 3, protowire.VarintType))
+	return int64(ms)
+}
+
+// KeyOf returns the field Key of an encoded command, without decoding the rest.
+func KeyOf(command []byte) []byte {
+	key, _ := protowire.ConsumeBytes(encodedField(command, 5, protowire.BytesType))
+	return key
+}
+
+// encodedField returns the encoded value of a field of a command, or nil.
+func encodedField(command []byte, field protowire.Number, of protowire.Type) []byte {
 	for len(command) > 0 {
 		number, wireType, n := protowire.ConsumeField(command)
 		if n < 0 {
 			break
 		}
-		if number == notAfter && wireType == protowire.VarintType {
-			ms, _ := protowire.ConsumeVarint(command[protowire.SizeTag(notAfter):])
-			return int64(ms)
+		if number == field && wireType == of {
+			return command[protowire.SizeTag(field):n]
 		}
 		command = command[n:]
 	}
-	return 0
+	return nil
 }
 
 // mayBeOfKind reports whether an encoded command may be of one of these kinds. It reads the first

@@ -190,6 +190,11 @@ func (x *Record) asOf(now int64) *Record {
 	return x
 }
 
+// CompletedBy reports whether a copy of the COMPLETE c has completed x, so that c would change nothing. x may be nil.
+func (x *Record) CompletedBy(c *Command) bool {
+	return x.GetState() == State_COMPLETED && x.Fence == c.Fence && x.Response.same(c.Response)
+}
+
 // same reports whether two responses are the same to a client. If the body was dropped there is no
 // digest, and only the status counts.
 func (x *Response) same(y *Response) bool {
