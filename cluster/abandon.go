@@ -48,6 +48,24 @@ func (cm *committer) releaseUnused(requestID []byte, place fsm.Key) bool {
 	if !ours || used {
 		return true
 	}
-	_, _ = cm.commit(cm.context, &fsm.Command{Kind: fsm.Kind_RELEASE, Namespace: place.Namespace, Key: place.Key, Fence: rec.Fence, Unanswered: true})
+	_ = cm.releaseUndelivered(place, rec.Fence)
 	return false // the next try sees whether it was released
+}
+
+// keepReleasing repeats the release of a grant whose client has disconnected, until the log has answered it. No client
+// would repeat it, so an outage that outlasts one try would block a key although nothing has run.
+func (cm *committer) keepReleasing(place fsm.Key, fence uint64) {
+	cm.spawn(func() {
+		for tries := 0; cm.backOff(cm.context, tries, nil) == nil; tries++ {
+			if cm.releaseUndelivered(place, fence) == nil {
+				return
+			}
+		}
+	})
+}
+
+// releaseUndelivered is safe at any time: the state machine keeps a grant that a client has received.
+func (cm *committer) releaseUndelivered(place fsm.Key, fence uint64) error {
+	_, err := cm.commit(cm.context, &fsm.Command{Kind: fsm.Kind_RELEASE, Namespace: place.Namespace, Key: place.Key, Fence: fence, Unanswered: true})
+	return err
 }

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -21,6 +22,34 @@ func TestAClaimThatLapsedUnusedIsReleased(t *testing.T) {
 			eventually.True(t, "the lease to lapse", func() bool { return c.read(0, "k").State == fsm.State_UNKNOWN })
 			c.nodes[0].committer.abandon(claim, &unavailable{maybeApplied: true})
 			eventually.True(t, "the key to be free", func() bool { return c.read(1, "k") == nil })
+		}
+	})
+}
+
+// The callers of two grants have disconnected, and the quorum is lost before their releases. The key "held" has reached a retry.
+func TestTheReleaseOfAnUndeliveredGrantOutlastsAnOutage(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3, nil)
+		fences := map[string]uint64{}
+		for _, key := range []string{"lost", "held", "held"} {
+			fences[key] = c.begin(0, claimOf(key, "A", time.Second, fsm.OnLapse_BLOCK), 0, fsm.Code_GRANTED).Record.Fence
+		}
+		c.stop(1)
+		c.stop(2)
+		eventually.True(t, "no leader, whose log would keep the release", func() bool { return c.nodes[0].Leadership().Leader == "" })
+		for key, fence := range fences {
+			release := &fsm.Command{Kind: fsm.Kind_RELEASE, Namespace: "default", Key: key, Fence: fence, Unanswered: true}
+			if _, err := c.nodes[0].Propose(t.Context(), release); !errors.Is(err, ErrUnavailable) {
+				t.Fatalf("a release without a quorum: %v", err)
+			}
+		}
+		c.start(1)
+		c.start(2)
+		c.awaitReady()
+		time.Sleep(5 * time.Second)
+		if lost, held := c.read(1, "lost"), c.read(1, "held"); lost != nil || held.GetState() != fsm.State_UNKNOWN {
+			t.Errorf("the lost grant is %v, and the received one %v", lost.GetState(), held.GetState())
 		}
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"errors"
 	"fmt"
 	"strings"
 	"sync/atomic"
@@ -160,6 +161,8 @@ func (n *Node) checkRoom(ctx context.Context, c *fsm.Command) error {
 // ErrUnavailable: the command may have been applied. The request has timed out, ctx has ended, or
 // the outcome may be wrong (maybeSettledBefore).
 //
+// The RELEASE of an undelivered grant then goes on in the background (abandon.go).
+//
 // After a FORGET or an ERASE, Propose waits until no reachable node replays the response. If
 // another node still may, an ERASE returns ErrConflict.
 func (n *Node) Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error) {
@@ -177,6 +180,9 @@ func (n *Node) Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error
 		defer stop()
 	}
 	r, err := n.committer.commit(ctx, c)
+	if c.Unanswered && errors.Is(err, ErrUnavailable) {
+		n.committer.keepReleasing(fsm.Key{Namespace: c.Namespace, Key: c.Key}, c.Fence)
+	}
 	if c.Withdraws() && r.Outcome.GetCode() == fsm.Code_OK { // a FORGET or an ERASE
 		ctx, cancel := context.WithTimeout(ctx, n.cfg.RequestTimeout)
 		defer cancel()
