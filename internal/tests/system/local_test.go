@@ -171,6 +171,7 @@ ls "$ONCED_CLUSTER_DIR"
 func copyOfScripts(t *testing.T) string {
 	dir := filepath.Join(t.TempDir(), "scripts")
 	orFatal(t, os.CopyFS(dir, os.DirFS("../../../scripts")))
+	orFatal(t, os.WriteFile(filepath.Join(dir, "../go.mod"), []byte("module empty\ngo 1.27.0\n"), 0o644)) // the scripts read its version
 	return dir
 }
 

@@ -52,6 +52,7 @@ func build(dir string) error {
 }
 
 func TestAReleaseNamesThePinnedGoIfAnotherIsInstalled(t *testing.T) {
+	needsClone(t)
 	dir := t.TempDir()
 	if err := os.WriteFile(dir+"/go", []byte("#!/bin/sh\necho go1.99.1\n"), 0o755); err != nil {
 		t.Fatal(err)
