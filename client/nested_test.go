@@ -69,7 +69,7 @@ func TestDoInsideTheWorkOfItsOwnKeyFailsAtOnce(t *testing.T) {
 		c, otherCluster := dialOwn(t), dial(t, []string{startNodes(t, 1, api.Config{})[0].url})
 		refused := func(ctx context.Context, key string) {
 			began := time.Now()
-			if err := c.Do(ctx, key, returning(nil)); !errors.Is(err, client.ErrBadRequest) || time.Since(began) > 0 {
+			if err := c.Do(ctx, key, returning(nil)); !errors.Is(err, client.ErrInProgress) || time.Since(began) > 0 {
 				t.Errorf("after %v, the inner call for %s returned %v", time.Since(began), key, err)
 			}
 		}
