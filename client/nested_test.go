@@ -106,6 +106,9 @@ func TestWorkThatHasNotRunIsNotRecordedAsDone(t *testing.T) {
 		}{
 			"no-work":        {client.ErrNothingDone, client.ErrNothingDone},
 			"lazy-iterator":  {iter.Seq[int](func(func(int) bool) {}), client.ErrOutcomeUnknown},
+			"lazy-field":     {struct{ Sent iter.Seq[int] }{func(func(int) bool) {}}, client.ErrOutcomeUnknown},
+			"lazy-element":   {[]any{iter.Seq2[int, error](func(func(int, error) bool) {})}, client.ErrOutcomeUnknown},
+			"with-callback":  {struct{ Close func() }{func() {}}, client.ErrResponseNotKept},
 			"lazy-goroutine": {make(chan error), client.ErrOutcomeUnknown},
 		} {
 			if _, err := client.Do(ctx, c, key, func(context.Context, client.Claim) (any, error) { return tt.result, nil }); !errors.Is(err, tt.want) {
