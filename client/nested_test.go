@@ -93,6 +93,18 @@ func TestDoInsideTheWorkOfItsOwnKeyFailsAtOnce(t *testing.T) {
 	})
 }
 
+func TestAKeyThatIsBuiltFromNilIsRefused(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		c, ctx := dialOwn(t), patient(t)
+		for key, want := range map[string]error{"mail-<nil>": client.ErrKeyInvalid, "mail-%!s(<nil>)": client.ErrKeyInvalid, "mail-nil": nil} {
+			_, created := c.CreateResource(ctx, 1, client.CreateOptions{Key: "new-" + key})
+			if done := c.Do(ctx, key, returning(nil)); !errors.Is(done, want) || !errors.Is(created, want) {
+				t.Errorf("%s: Do returned %v, and CreateResource %v, want %v", key, done, created, want)
+			}
+		}
+	})
+}
+
 func TestWorkThatHasNotRunIsNotRecordedAsDone(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		c, ctx := dialOwn(t), patient(t)
