@@ -128,7 +128,7 @@ func (o *Outcome) refuse(err error) error {
 		o.Result, o.Error = Failed, fmt.Sprintf("%v. If the cluster lacks the record, %s", err, newKeyAdvice)
 	case e.Status == http.StatusRequestEntityTooLarge:
 		o.Result, o.Error = Failed, fmt.Sprintf("%v. Raise the nodes' --max-body, and the limit of any proxy in front of them", err)
-	case e.Is(client.ErrBadRequest):
+	case e.Is(client.ErrBadRequest), e.Is(client.ErrKeyInvalid):
 		o.Result, o.Error = Failed, err.Error()
 	default:
 		return err

@@ -200,6 +200,12 @@ func TestTheOldestKeyMayComeLast(t *testing.T) {
 	})
 }
 
+func TestAKeyThatTheLibraryRefusesFailsOnlyItsRecord(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		r.run(false, "1 created, 0 already imported, 0 duplicate, 1 failed", lines(`{"idempotencyKey":"user-<nil>","data":1}`, `{"idempotencyKey":"user-2","data":2}`))
+	})
+}
+
 func TestARunStopsAtItsDeadline(t *testing.T) {
 	withRig(t, func(t *testing.T, r *rig) {
 		r.run(true, "2 created", lines(`{"n":1}`, `{"n":2}`))
