@@ -55,3 +55,23 @@ func TestARetryWithRepeatedQueryValuesFindsTheRecordOfRelease0180(t *testing.T) 
 		g.send(0, post("/x?stop=b&stop=a&by=car", "k", "x")).wants(200).replay().wantsBody("done")
 	})
 }
+
+func TestRepeatedQueryValuesAreReplayedWhileAPresetIsAdded(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		started := 0
+		g := startRig(t, 2, func(c *Config) {
+			if started++; started == 2 {
+				c.Routes = []Route{{Path: "/charges", Settings: payment}}
+			}
+		})
+		for first, key := range []string{"without-" + uuid, "with-" + uuid} {
+			send := func(gateway int, query string) *reply {
+				return g.send(gateway, post("/charges?"+query, key, `{"b": 1, "a": 2}`, "Content-Type", "application/json"))
+			}
+			send(first, "stop=b&stop=a").wants(200).first()
+			send(1-first, "stop=b&stop=a").wants(200).replay()
+			send(1-first, "stop=a&stop=b").wantsProblem(422, "key-reused")
+		}
+	})
+}

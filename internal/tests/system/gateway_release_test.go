@@ -125,6 +125,80 @@ func upgradeGateway(t *testing.T, from func() (string, error), level int, beside
 	g.agree()
 }
 
+// TestNoKeyMovesWhileSidecarsAreUpgraded upgrades three nodes of the last release one by one, and then two sidecars.
+// After each step both sidecars get new requests, and the retries of all earlier ones.
+func TestNoKeyMovesWhileSidecarsAreUpgraded(t *testing.T) {
+	t.Parallel()
+	released.Need(t)
+	t.Run("named", func(t *testing.T) { upgradeSidecars(t, "--service", "shop") })
+	t.Run("unnamed", func(t *testing.T) { upgradeSidecars(t) })
+}
+
+func upgradeSidecars(t *testing.T, flags ...string) {
+	const routes = "routes: [{path: /charges, preset: payment}, {path: /hooks, preset: webhook}]"
+	const jwtOfAnn = "Bearer e30.eyJzdWIiOiJhbm4ifQ." // {"sub":"ann"}
+	kinds := []struct{ path, token, renewed string }{
+		{"/orders", "", ""},
+		{"/orders", "Bearer one", ""},
+		{"/orders", jwtOfAnn + "one", jwtOfAnn + "two"},
+		{"/orders?item=b&item=a", jwtOfAnn + "one", jwtOfAnn + "two"},
+		{"/charges", "Bearer one", "Bearer two"},
+		{"/charges?item=b&item=a", "Bearer one", "Bearer two"},
+		{"/hooks", "", ""},
+		{"/hooks?to=b&to=a", "", ""},
+	}
+	last := ofRelease(released.Last())
+	g := &gated{processes: startRelease(t, last), up: startUpstream(t), addrs: []string{freeAddr(t), freeAddr(t)}}
+	sidecars := newProcesses(t, len(g.addrs))
+	startSidecar := func(i int, program func() (string, error)) {
+		sidecars.binary = program
+		// The lease is long, so that no claim expires on a slow machine.
+		g.startGateway(sidecars, i, g.addrs[i], append([]string{"--config", writeFile(t, routes), "--gateway-lease", "1m"}, flags...)...)
+		sidecars.awaitReady()
+	}
+	send := func(i int, path, key, token string) *reply {
+		return g.ask(i, spelt{path: path, authorization: token, media: "application/json", body: `{"b": 1, "a": 2}`}, key)
+	}
+
+	var keys []string // key n is of kinds[n%len(kinds)]
+	sendAndRetry := func() {
+		for i := range g.addrs {
+			for _, kind := range kinds {
+				key := fmt.Sprint(randomKey, "-", len(keys))
+				keys = append(keys, key)
+				send(i, kind.path, key, kind.token).wantsFirst(http.StatusCreated, "run 1 of "+key)
+			}
+		}
+		for n, key := range keys {
+			kind := kinds[n%len(kinds)]
+			for i := range g.addrs {
+				send(i, kind.path, key, kind.token).wantsReplay(http.StatusCreated, "run 1 of "+key)
+				if kind.renewed != "" {
+					send(i, kind.path, key, kind.renewed).wantsProblem(http.StatusConflict, "credential-changed")
+				}
+			}
+		}
+	}
+
+	for i := range g.addrs {
+		startSidecar(i, last)
+	}
+	sendAndRetry()
+	for i := range g.nodes {
+		g.client.CloseIdleConnections() // a node that stops waits for a connection that was never used
+		g.replace(i, binary)
+		sendAndRetry()
+	}
+	for i := range g.addrs {
+		sidecars.mustTerminate(i)
+		startSidecar(i, binary)
+		sendAndRetry()
+	}
+	if hits := len(g.up.hits("")); hits != len(keys) {
+		t.Errorf("the service ran %d requests for %d keys", hits, len(keys))
+	}
+}
+
 // TestAnUpgradeOfAServiceRunsNothingTwice has instances of a service with the Go middleware of
 // each release, and the current one. That of 0.1.0 only gets original requests: it knows one spelling.
 func TestAnUpgradeOfAServiceRunsNothingTwice(t *testing.T) {
