@@ -287,6 +287,19 @@ func TestAWrapperIsRefusedInEveryLayoutUnlessTheFormatIsGiven(t *testing.T) {
 	})
 }
 
+func TestALongMapByIDIsRefusedWhereverItIs(t *testing.T) {
+	var users []string
+	for i := range longList {
+		users = append(users, fmt.Sprintf(`"u%d":{"age":%[1]d}`, i))
+	}
+	byID := strings.Join(users, ",")
+	withRig(t, func(t *testing.T, r *rig) {
+		r.run(false, "seems to wrap the records", lines(`{"version":1,`+byID+`}`))
+		r.run(false, "seems to wrap the records", lines(`{"red":{`+byID+`},"blue":{`+strings.ReplaceAll(byID, `"u`, `"v`)+`}}`))
+		r.run(true, "1 created", lines(`{"name":"Ann","billing":{"city":"Oslo"},"shipping":{"city":"Bergen"}}`))
+	})
+}
+
 func TestPagesGetAWarningUnlessTheFormatIsGiven(t *testing.T) {
 	const page = "a list of 10 or more objects"
 	list := func(n int, item string) string { return "[" + strings.Repeat(item+",", n-1) + item + "]" }
