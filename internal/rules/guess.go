@@ -8,26 +8,43 @@ import (
 
 // The gateway and the Go middleware guess from a key's text whether two callers can have chosen it independently.
 // A wrong guess refuses a correct request, so each test reports only what it is sure of.
-// Some keys pass neither, such as report-2027-01-06T00:00:00Z.
+// Some keys pass neither, such as report-b2b-2027-01-06.
 
 var (
 	uuidText     = regexp.MustCompile(`[0-9A-Fa-f]{8}(-[0-9A-Fa-f]{4}){3}-[0-9A-Fa-f]{12}`)
 	alphanumeric = regexp.MustCompile(`[0-9A-Za-z]+`)
-	wordOrNumber = regexp.MustCompile(`^([0-9]+|[A-Za-z][a-z]{0,18}|[A-Z]{1,19})$`)
 	base64Run    = regexp.MustCompile(`[0-9A-Za-z_+/-]{20,}`)
+	timestamp    = regexp.MustCompile(`[0-9]{4}-?[0-9]{2}-?[0-9]{2}T[0-9:.-]+Z?`)
+	// JavaScript's Date.now() and Math.random().toString(36), of which one in 30 has only letters
+	timeAndRandom = regexp.MustCompile(`[0-9]{13}[-_.][0-9a-z]{5,}$`)
+
+	word     = regexp.MustCompile(`^([A-Za-z][a-z]*|[A-Z]+|[A-Za-z][a-z]{2,}([A-Z][a-z]{3,})+)$`) // plan, INV, createOrder
+	label    = regexp.MustCompile(`^([A-Za-z][a-z]{2,7}[0-9]+|[A-Z]{3}[0-9]+|[vVQW][0-9]{1,2})$`) // user123, INV0042, v2
+	byChance = regexp.MustCompile(`[b-df-hj-np-tv-xz]{5}|^[A-Fa-f]+[0-9]+$`)                      // five consonants in a row, or hex
 )
 
 // MinUniqueKey is the length from which no two callers have one key by chance.
 const MinUniqueKey = 20
 
 // IsPlainKey reports whether the key is surely not random. It is short, as order-7 is, or has only
-// words and numbers between its punctuation, as subscribe-pro-2026-12-28 has.
+// words, numbers and timestamps between its punctuation, as subscribe-v2-2026-12-28 has.
+// About 3 Nano IDs in a million are plain by chance.
 func IsPlainKey(key string) bool {
 	if len(key) < MinUniqueKey {
 		return true
 	}
-	isMixed := func(part string) bool { return !wordOrNumber.MatchString(part) }
-	return !uuidText.MatchString(key) && !slices.ContainsFunc(alphanumeric.FindAllString(key, -1), isMixed)
+	if uuidText.MatchString(key) || timeAndRandom.MatchString(key) {
+		return false
+	}
+	return !slices.ContainsFunc(alphanumeric.FindAllString(timestamp.ReplaceAllString(key, "-"), -1), mayBeRandom)
+}
+
+// mayBeRandom reports whether a run of letters and digits is no number, word or label.
+func mayBeRandom(part string) bool {
+	if strings.Trim(part, "0123456789") == "" {
+		return false
+	}
+	return len(part) >= MinUniqueKey || !word.MatchString(part) && !label.MatchString(part) || byChance.MatchString(part)
 }
 
 // IsRandomKey reports whether a generator of random ids has surely made the key, or a part of it. That part is
