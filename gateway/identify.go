@@ -60,11 +60,12 @@ func (g *Gateway) findKey(x *exchange) (err error) {
 		return err
 	}
 	// A body that is not declared as JSON may not be meant to have a key. So these errors only mean "no key".
+	// A field such as id=7 may have another purpose, but one with a UUID is a key: it is refused without a scope.
 	switch err = cmp.Or(err, x.id.CheckScope()); {
 	case errors.Is(err, rules.TooLarge):
 		x.w.Header().Del("Connection") // bufferBody has set it to "close"
 		return missing("JSON or a form", "its body is larger than max-request")
-	case errors.Is(err, rules.KeyInvalid), errors.Is(err, rules.NamespaceRequired):
+	case errors.Is(err, rules.KeyInvalid), errors.Is(err, rules.NamespaceRequired) && x.id.Key.IsPlain():
 		return missing("JSON or a form", err)
 	}
 	return err
