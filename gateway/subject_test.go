@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -82,6 +83,7 @@ func TestWhichSecondTokenIsRefused(t *testing.T) {
 			}
 		})
 		const expired = `{"iss":"https://id.example","sub":"ann","exp":1.5e9}`
+		justExpired := fmt.Sprintf(`{"iss":"https://id.example","sub":"ann","exp":%d}`, time.Now().Unix()-30)
 		for i, c := range []struct {
 			name, path, first, second string
 			tenant, body              string // of the second request, if they differ
@@ -95,6 +97,9 @@ func TestWhichSecondTokenIsRefused(t *testing.T) {
 			{name: "the same tenant", path: "/tenants", first: jwt(1, ann), second: jwt(2, ann), want: 409},
 			{name: "an agent", path: "/agents", first: jwt(1, ann), second: jwt(2, ann), want: 503},
 			{name: "after a 200 for an expired token", path: "/charges", first: jwt(1, expired), second: jwt(2, ann), want: 200},
+			{name: "after a 200 for a token that has just expired", path: "/charges", first: jwt(1, justExpired), second: jwt(2, ann), want: 409},
+			{name: "after GraphQL's 200 for such a token", path: "/api/graphql", first: jwt(1, justExpired), second: jwt(2, ann), want: 200},
+			{name: "after a 401 for such a token", path: "/status/401", first: jwt(1, justExpired), second: jwt(2, ann), want: 401},
 			{name: "after a 401", path: "/status/401", first: jwt(1, ann), second: jwt(2, ann), want: 401},
 			{name: "after a 402", path: "/status/402", first: jwt(1, ann), second: jwt(2, ann), want: 402},
 			{name: "another body", path: "/charges", first: jwt(1, ann), second: jwt(2, ann), body: "y", want: 200},
