@@ -2,13 +2,18 @@ package client_test
 
 import (
 	"bytes"
+	"context"
 	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"io"
+	"math/big"
 	"net/http"
 	"strings"
 	"testing"
+	"time"
+
+	"google.golang.org/protobuf/types/known/emptypb"
 
 	"github.com/onced/onced/client"
 	"github.com/onced/onced/internal/tests/virtual"
@@ -105,4 +110,37 @@ func TestAnAddressWithAWrongPathIsNotAMissingResource(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestAResultThatWouldBeRecordedEmptyIsRefusedBeforeTheWork(t *testing.T) {
+	type private struct{ id string }
+	type partlyPrivate struct {
+		ID   string
+		Note private
+	}
+	type tree map[string]tree
+	virtual.Test(t, func(t *testing.T) {
+		c := dialOwn(t)
+		wantsRefused(t, c, true, private{"ch_1"})
+		wantsRefused(t, c, true, &private{"ch_1"})
+		wantsRefused(t, c, true, map[string][]private{"ann": {{"ch_1"}}})
+		wantsRefused(t, c, false, partlyPrivate{ID: "ch_1"})
+		wantsRefused(t, c, false, struct{}{})
+		wantsRefused(t, c, false, []time.Time{{}})
+		wantsRefused(t, c, false, big.NewInt(7))
+		wantsRefused(t, c, false, new(emptypb.Empty))
+		wantsRefused(t, c, false, tree{"a": nil})
+	})
+}
+
+func wantsRefused[T any](t *testing.T, c *client.Client, refused bool, result T) {
+	t.Helper()
+	ran := false
+	_, err := client.Do(patient(t), c, rand.Text(), func(context.Context, client.Claim) (T, error) {
+		ran = true
+		return result, nil
+	})
+	if refused && (ran || !errors.Is(err, client.ErrBadRequest)) || !refused && err != nil {
+		t.Errorf("%T: the error is %v, and the work ran: %t", result, err, ran)
+	}
 }

@@ -67,7 +67,7 @@ func changedByJSON(before, after reflect.Value, withOmitted bool) (path string, 
 		}
 		return changedByJSON(before, after, withOmitted)
 	case reflect.Struct:
-		_, generated := reflect.PointerTo(before.Type()).MethodByName("ProtoReflect") // protobuf keeps caches in its messages
+		generated := isProtobuf(before.Type()) // protobuf keeps caches in its messages
 		for i := range before.NumField() {
 			field := before.Type().Field(i)
 			omitted := field.Tag.Get("json") == "-"
