@@ -8,6 +8,7 @@ import functools
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
 from contextlib import ExitStack, asynccontextmanager, contextmanager
 from typing import Any
+from weakref import WeakSet
 
 from sqlalchemy import event, exc, text
 
@@ -24,17 +25,18 @@ class SQLAlchemyAdapter(Adapter):
     """Runs the ledger in a Session, which `book` gets as `tx`.
 
     `sessions` is a sessionmaker, or a scoped_session such as `db.session` of Flask-SQLAlchemy.
+    `allow_other_binds` accepts a session with binds for other databases, to which `book` must not write.
     """
 
-    def __init__(self, sessions: Callable[[], Any]) -> None:
-        self._sessions = _factory(sessions)
+    def __init__(self, sessions: Callable[[], Any], *, allow_other_binds: bool = False) -> None:
+        self._sessions, self._binds = _factory(sessions), _Binds(allow_other_binds)
 
     @contextmanager
     def transaction(self) -> Iterator[Any]:
         session = self._sessions()
         _refuse_outer_transaction(session)
         with ExitStack() as after_commit, session.begin():
-            _guard(session, after_commit)
+            _guard(session, self._binds, after_commit)
             yield session
 
     def end_open_transaction(self, commit: bool) -> None:
@@ -50,8 +52,8 @@ class SQLAlchemyAdapter(Adapter):
 class AsyncSQLAlchemyAdapter(AsyncAdapter):
     """Runs AsyncLedger in an AsyncSession, which `book` gets as `tx`. `sessions` is an async_sessionmaker."""
 
-    def __init__(self, sessions: Callable[[], Any]) -> None:
-        self._sessions = _factory(sessions)
+    def __init__(self, sessions: Callable[[], Any], *, allow_other_binds: bool = False) -> None:
+        self._sessions, self._binds = _factory(sessions), _Binds(allow_other_binds)
 
     def _session(self) -> Any:
         # The ledger works in a task of its own. If an async_scoped_session makes a session for that task,
@@ -68,7 +70,7 @@ class AsyncSQLAlchemyAdapter(AsyncAdapter):
         with ExitStack() as after_commit:
             async with session.begin():
                 committer: object = None
-                await session.run_sync(_guard, after_commit, lambda: committer not in (None, asyncio.current_task()))
+                await session.run_sync(_guard, self._binds, after_commit, lambda: committer not in (None, asyncio.current_task()))
                 yield session
                 committer = asyncio.current_task()
                 await session.execute(text(STILL_USABLE))
@@ -112,7 +114,7 @@ def _end_open_transaction(session: Any, commit: bool) -> None:
                 transaction.rollback()
 
 
-def _guard(session: Any, after_commit: ExitStack, too_late: Callable[[], bool] = bool) -> None:
+def _guard(session: Any, binds: _Binds, after_commit: ExitStack, too_late: Callable[[], bool] = bool) -> None:
     """Make sure that the session's statements run in one transaction, or not at all.
 
     `too_late` is true for a task that `book` has left behind, once the ledger is about to commit.
@@ -128,33 +130,64 @@ def _guard(session: Any, after_commit: ExitStack, too_late: Callable[[], bool] =
 
     event.listen(connection, "before_cursor_execute", check)
     after_commit.callback(event.remove, connection, "before_cursor_execute", check)  # a bound Connection is used again
-    _join_binds(session, connection, after_commit)
+    binds.refuse_others(session, connection)
+    binds.join(session, connection, after_commit)
 
 
-def _join_binds(session: Any, connection: Any, after_commit: ExitStack) -> None:
-    """Give the ledger's connection to the models that have another engine for the same database.
+class _Binds:
+    """Keeps the writes of a session with several engines in the ledger's transaction.
 
     A session commits its connections one after the other. After a crash between two commits, an order
-    would be booked twice or never. For another database that cannot be helped, so it gets a warning.
+    would be booked twice or never. So an engine for the same database gets the ledger's connection,
+    and one for another database is refused before the charge.
     """
-    get_bind = session.get_bind
 
-    @functools.cache
-    def joined(bind: Any) -> Any:
-        if bind.engine is connection.engine:
+    def __init__(self, allow_others: bool) -> None:
+        self._allow_others = allow_others
+        self._checked: WeakSet[Any] = WeakSet()  # a check costs a connection and two queries
+
+    def refuse_others(self, session: Any, connection: Any) -> None:
+        if self._allow_others:
+            return
+        for bind in _declared_binds(session):
+            if bind not in self._checked and bind.engine is not connection.engine and not _is_same_database(bind, connection):
+                raise LedgerUsageError(
+                    f"the session has a second bind, {bind.engine.url!r}. Writes there commit apart from the ledger, so a crash "
+                    "books them twice or never. If book does not write there, pass allow_other_binds=True to the adapter"
+                )
+            self._checked.add(bind)
+
+    def join(self, session: Any, connection: Any, after_commit: ExitStack) -> None:
+        get_bind = session.get_bind
+
+        @functools.cache
+        def joined(bind: Any) -> Any:
+            if bind.engine is connection.engine:
+                return bind
+            if _is_same_database(bind, connection):
+                return connection
+            if not self._allow_others:  # the card is charged, so an error would leave every payment without its booking
+                warn_once(
+                    f"the session's get_bind has given book a second bind, {bind.engine.url!r}. Writes there commit apart from "
+                    "the ledger, so a crash books them twice or never: write only to models of the session's default bind"
+                )
             return bind
-        if bind.dialect.name == "postgresql" and bind.get_execution_options() == connection.engine.get_execution_options():
-            with bind.engine.connect() as other:
-                if other.execute(text(_WHERE_AM_I)).one() == connection.execute(text(_WHERE_AM_I)).one():
-                    return connection
-        warn_once(
-            f"book uses a second bind, {bind.engine.url!r}. Writes there commit apart from the ledger, so a crash "
-            "books them twice or never: write only to models of the session's default bind"
-        )
-        return bind
 
-    session.get_bind = lambda *args, **options: joined(get_bind(*args, **options))
-    after_commit.callback(delattr, session, "get_bind")
+        session.get_bind = lambda *args, **options: joined(get_bind(*args, **options))
+        after_commit.callback(delattr, session, "get_bind")
+
+
+def _declared_binds(session: Any) -> list[Any]:
+    """Return the engines of binds=, which is private before SQLAlchemy 2.1, and those of Flask-SQLAlchemy 3."""
+    binds = getattr(session, "binds", None) or getattr(session, "_Session__binds", {})
+    return [*binds.values(), *getattr(getattr(session, "_db", None), "engines", {}).values()]
+
+
+def _is_same_database(bind: Any, connection: Any) -> bool:
+    if bind.dialect.name != "postgresql" or bind.get_execution_options() != connection.engine.get_execution_options():
+        return False
+    with bind.engine.connect() as other:
+        return bool(other.execute(text(_WHERE_AM_I)).one() == connection.execute(text(_WHERE_AM_I)).one())
 
 
 def _statement(sql: str, values: Sequence[Any]) -> tuple[Any, dict[str, Any]]:

@@ -372,7 +372,7 @@ class SharedConnection(Case):
             self.assertDone(charges, rows)
 
     @only("sqlalchemy", "async_sqlalchemy")
-    def test_a_second_bind_joins_the_transaction_or_gets_a_warning(self):
+    def test_a_second_bind_joins_the_transaction_or_is_refused_before_the_charge(self):
         from sqlalchemy import text
         from sqlalchemy.orm import sessionmaker
 
@@ -385,13 +385,36 @@ class SharedConnection(Case):
 
             return 201, len(transactions(tx) if NAME == "sqlalchemy" else await tx.run_sync(transactions))
 
-        second = new_sessions().kw["bind"]
-        for bind, count in (second, b"1"), (second.execution_options(schema_translate_map={None: "other"}), b"2"):
+        def run(bind, **options):
             self.setUp()
             sessions = new_sessions()
             sessions.configure(binds={stack.model: bind})
-            with self.assertNoLogs("onced") if count == b"1" else self.assertLogs("onced"):
-                self.assertEqual(self.call(self.ledger(book=book, adapter=type(stack.adapter)(sessions)).run, self.headers(), 1)[:2], (count, 201))
+            with self.assertNoLogs("onced"):
+                return self.call(self.ledger(book=book, adapter=type(stack.adapter)(sessions, **options)).run, self.headers(), 1)[:2]
+
+        same = new_sessions().kw["bind"]
+        other = same.execution_options(schema_translate_map={None: "other"})
+        self.assertEqual(run(same), (b"1", 201))
+        self.assertRaisesRegex(LedgerUsageError, "second bind.*allow_other_binds", run, other)
+        self.assertUntouched()
+        self.assertEqual(run(other, allow_other_binds=True), (b"2", 201))
+
+    @only("sqlalchemy")
+    def test_a_bind_that_only_get_bind_knows_gets_a_warning(self):
+        from sqlalchemy.orm import Session, sessionmaker
+
+        replica = engine().execution_options(postgresql_readonly=True)
+
+        class Routing(Session):
+            def get_bind(self, mapper=None, **options):
+                return replica if mapper else super().get_bind(**options)
+
+        async def book(tx, input, result):
+            return 201, tx.query(stack.model).count()
+
+        with self.assertLogs("onced"):
+            ledger = self.ledger(book=book, adapter=type(stack.adapter)(sessionmaker(engine(), class_=Routing)))
+            self.assertEqual(self.call(ledger.run, self.headers(), 1).status, 201)
 
     @only("async_sqlalchemy")
     def test_the_session_of_the_ledgers_task_is_removed(self):
