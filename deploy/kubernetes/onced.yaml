@@ -44,7 +44,7 @@ metadata:
     app.kubernetes.io/instance: "onced"
     app.kubernetes.io/component: node
     app.kubernetes.io/version: "0.19.0"
-  annotations: {onced/pods: "07caebe94a3af5ccd9c11f723990d6b8a3816d3f882eb3fd98ddc0ca89adc82b"} # shows the chart whether an upgrade replaces pods
+  annotations: {onced/pods: "8bc8a62b41767aa45f070b11bc72472c7b17240bca3d08ab559fc125ec5c34ec"} # shows the chart whether an upgrade replaces pods
 spec:
   serviceName: onced-peers
   replicas: 3
