@@ -5,7 +5,8 @@ import { NothingDone, Onced } from "onced";
 
 const { asyncio, ...config } = JSON.parse(process.argv[2]);
 const onced = new Onced(config);
-const say = (event) => console.log(JSON.stringify(event));
+const withBigints = (_name, value) => (typeof value === "bigint" ? JSON.rawJSON(String(value)) : value); // a list may have those of other tests
+const say = (event) => console.log(JSON.stringify(event, withBigints));
 const misfits = { time: new Date(), "not a number": { sum: NaN }, set: [new Set()] };
 const awaited = new Map();
 
