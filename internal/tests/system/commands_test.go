@@ -11,8 +11,6 @@ import (
 	"strings"
 	"testing"
 	"time"
-
-	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // What the docs promise of the program.
@@ -61,19 +59,6 @@ func (c *processes) must(args ...string) string {
 		c.t.Fatalf("%v: %v\n%s%s", args, err, out, said)
 	}
 	return out
-}
-
-// missedPing is in the error of a node that cannot learn another one's release. On a busy machine that passes.
-const missedPing = "does not respond, and may run an older release"
-
-// refusal runs a command at node i of a cluster that is being upgraded, and returns its error.
-func (c *processes) refusal(i int, args ...string) (err error) {
-	c.t.Helper()
-	eventually.True(c.t, "all nodes to answer within the time of a ping", func() bool {
-		_, _, err = operate(c.t, nil, append(args, "--addr", c.nodes[i].HTTP)...)
-		return err == nil || !strings.Contains(err.Error(), missedPing)
-	})
-	return err
 }
 
 // outputOf runs a command of a program, which must succeed, and returns its output.
