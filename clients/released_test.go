@@ -9,16 +9,11 @@ import (
 	"github.com/onced/onced/internal/tests/released"
 )
 
-// testReleased: some instances of a service have the client of an earlier release, and others the
+// testReleased: some instances of a service have the client of the last release, and others the
 // current one. Each gets the results of the other.
 func testReleased(t *testing.T, c *cluster, languages []language) {
 	released.Need(t)
-	for _, release := range released.Since("0.2.0") {
-		t.Run(release.Version, func(t *testing.T) { shareResults(t, c, languages, release) })
-	}
-}
-
-func shareResults(t *testing.T, c *cluster, languages []language, release released.Release) {
+	release := released.Last()
 	src, err := release.Sources()
 	if err != nil {
 		t.Fatal(err)

@@ -10,8 +10,8 @@ type Release struct {
 	Level   int // its highest feature level
 }
 
-// All has every release, the oldest first. It is the only list of releases: the upgrade and rollback tests read it,
-// and `scripts/test api` takes the commits from this file.
+// All has every release, the oldest first. It is the only list of releases: the upgrade tests read it,
+// and `scripts/test api` and fsm/testdata/released/make take commits from this file.
 var All = []Release{
 	{"0.1.0", "aca1756467c11698a636129b44cf2e3505c51d3b", 1, 1},
 	{"0.2.0", "d41d56282a9d23fd356dc3c9e24d009720466547", 2, 2},
@@ -44,6 +44,12 @@ var (
 
 // Last returns the latest release.
 func Last() Release { return All[len(All)-1] }
+
+// Milestones returns the first release of each data format, and the last release.
+func Milestones() []Release {
+	first := slices.CompactFunc(slices.Clone(All), func(a, b Release) bool { return a.Format == b.Format })
+	return slices.Compact(append(first, Last()))
+}
 
 // Named returns the release with this version.
 func Named(version string) Release { return All[row(version)] }

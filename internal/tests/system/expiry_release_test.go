@@ -4,66 +4,40 @@ import (
 	"encoding/json"
 	"fmt"
 	"net/http"
-	"path/filepath"
-	"slices"
 	"testing"
 	"time"
 
-	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/released"
 )
 
-// The current version removes standalone records unread (fsm/standalone.go), and release 0.10.0 can change them
-// meanwhile. Here the current version writes keys with a short TTL. 0.10.0 gets them by a rollback, a snapshot
-// and a backup, changes them, and hands them back by an upgrade and a snapshot. Then they expire.
-func TestKeysThatTheLastReleaseHasChangedExpireInBothReleases(t *testing.T) {
+// The current version removes standalone records unread (fsm/standalone.go). A cluster that was rolled back to 0.10.0 has
+// such records that 0.10.0 has changed. Here the last release stores keys with a short TTL, and 0.10.0 changes them.
+// They expire after the upgrade.
+func TestKeysThatARollbackHasChangedExpire(t *testing.T) {
 	t.Parallel()
 	released.Need(t)
+	last, release0100 := ofRelease(released.Last()), ofRelease(released.Named("0.10.0"))
 	built(t, release0100)
+	built(t, smallGenerations)
 	const ttl = 45 * time.Second
-	shortLog := []string{"--trailing-entries", "16", "--snapshot-entries", "32", "--snapshot-interval", "1s"}
-	c := newProcesses(t, 3, shortLog...)
-	c.binary = smallGenerations
-	c.start(0)
-	c.start(1)
-	c.extra = append(slices.Clone(shortLog), "--ttl", ttl.String()) // a key gets the TTL of the node that receives it
-	c.start(2)
-	c.extra = shortLog
-	c.awaitReady()
-	eventually.True(t, "the feature level to rise", func() bool { return c.level(0) == int(fsm.FeatureLevel) })
+	c := newProcesses(t, 1, "--ttl", ttl.String())
+	c.replace(0, last)
+	c.awaitLevel(released.Last().Level)
 	expiry := time.Now().Add(ttl - time.Second)
-	short := c.createSome(40, 300, 2)
-	c.agree()
+	short := c.createSome(40, 300, 0)
 
-	file, restored := filepath.Join(t.TempDir(), "backup"), newProcesses(t, 1)
-	outputOf(t, binary, "backup", "--addr", c.nodes[0].HTTP, file)
-	outputOf(t, release0100, "restore", "--node-id", "n1", "--data-dir", restored.nodes[0].Dir, file)
-	restored.replace(0, release0100)
-	storedAgainInRestored := restored.changeKeys(0, short, expiry)
-	restored.replace(0, smallGenerations)
+	c.extra = nil
+	c.replace(0, release0100)
+	storedAgain := c.changeKeys(0, short, expiry)
+	c.replace(0, smallGenerations)
+	upgraded := time.Now()
 
-	c.leads(0)
-	c.lag(2, release0100)
-	c.replace(1, release0100)
-	storedAgain := c.changeKeys(1, short, expiry)
-	c.agree()
-	c.replace(0, release0100) // so whoever leads sends a snapshot of 0.10.0
-	c.lag(0, smallGenerations)
-	c.replace(1, smallGenerations)
-	c.leads(0)
-	handedBack := time.Now()
-
-	for cluster, k := range map[*processes]kept{c: storedAgain, restored: storedAgainInRestored} {
-		for i := range cluster.nodes {
-			// Each create has left a key and a resource. 40 keys are gone, and 10 resources.
-			eventually.True(t, "the keys with the short TTL to be removed", func() bool { return cluster.resourcesBeyondKeys(i) == 30 })
-			k.stand(cluster, i)
-		}
-		cluster.agree()
-	}
-	if handedBack.After(expiry) {
-		t.Skipf("this machine is too slow: the current version got the keys back %v after their expiry, so 0.10.0 may have removed them", handedBack.Sub(expiry))
+	// Each create has left a key and a resource. 40 keys are gone, and 10 resources.
+	eventually.True(t, "the keys with the short TTL to be removed", func() bool { return c.resourcesBeyondKeys(0) == 30 })
+	storedAgain.stand(c, 0)
+	if upgraded.After(expiry) {
+		t.Skipf("this machine is too slow: the upgrade came %v after the keys' expiry, so 0.10.0 may have removed them", upgraded.Sub(expiry))
 	}
 }
 
@@ -87,11 +61,7 @@ func (c *processes) changeKeys(i int, k kept, expiry time.Time) (storedAgain kep
 			storedAgain[key] = told{k[key].data, c.mustCreate(i, key, k[key].data)}
 			continue
 		}
-		var resource struct{ ID string }
-		if err := json.Unmarshal([]byte(k[key].first.body), &resource); err != nil {
-			c.t.Fatal(err)
-		}
-		if must("DELETE", "/resources/"+resource.ID, ""); n < 5 {
+		if must("DELETE", k[key].path(c.t), ""); n < 5 {
 			must("POST", "/v1/keys/"+key+"/erase", "{}")
 		}
 	}

@@ -46,7 +46,7 @@ func TestANodeOfAnOlderReleaseIsNotAdded(t *testing.T) {
 		_, _, err := operate(t, nil, "node", "add", p.ID, p.Raft, "--addr", c.nodes[0].HTTP)
 		return err
 	}
-	added.binary = release030
+	added.binary = ofRelease(released.Named("0.3.0"))
 	if err := add(); err == nil || !strings.Contains(err.Error(), "n2 runs an older release") {
 		t.Fatalf("it is added with %v", err)
 	}

@@ -1,12 +1,16 @@
 package system
 
 import (
+	"encoding/json"
 	"net/http"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 
+	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/tests/eventually"
+	"github.com/onced/onced/internal/tests/process"
 	"github.com/onced/onced/internal/tests/released"
 )
 
@@ -17,96 +21,143 @@ func (c *processes) awaitLog(i int, text string) {
 	eventually.True(c.t, "the log to say: "+text, func() bool { return strings.Contains(c.nodes[i].Log.String(), text) })
 }
 
-// TestTheOldestReleasesAreUpgradedAllAtOnce first upgrades only one of two nodes, which must not serve.
-func TestTheOldestReleasesAreUpgradedAllAtOnce(t *testing.T) {
+// TestAClusterOfEachDataFormatIsUpgradedAllAtOnce stops a cluster that clients have used in every way: by creates, the Key API,
+// a built-in gateway and the Go middleware. Then the current programs get their retries.
+func TestAClusterOfEachDataFormatIsUpgradedAllAtOnce(t *testing.T) {
 	t.Parallel()
 	released.Need(t)
-	t.Run("0.1.0", func(t *testing.T) { upgradeAllAtOnce(t, release010, false) }) // it has no `onced gateway`
-	t.Run("0.2.0", func(t *testing.T) { upgradeAllAtOnce(t, release020, true) })
-	t.Run("0.3.0", func(t *testing.T) { upgradeAllAtOnce(t, release030, true) })
-	t.Run("0.4.0", func(t *testing.T) { upgradeAllAtOnce(t, release040, false) }) // the nodes still serve the sidecars of these two
-	t.Run("0.5.0", func(t *testing.T) { upgradeAllAtOnce(t, release050, false) })
+	for _, r := range released.Milestones() {
+		t.Run(r.Version, func(t *testing.T) { upgradeAllAtOnce(t, r) })
+	}
 }
 
-func upgradeAllAtOnce(t *testing.T, release func() (string, error), refusesSidecar bool) {
+func upgradeAllAtOnce(t *testing.T, r released.Release) {
 	const routes = "routes: [{path: /host, namespace: host}, {path: /content, canonical: true}]"
-	const upgraded, newSidecar, oldSidecar = 1, 2, 3 // in g.addrs, which begins with the gateways of the nodes
-	g := &gated{up: startUpstream(t), addrs: []string{freeAddr(t), freeAddr(t), freeAddr(t), freeAddr(t)}}
-	g.processes = newProcesses(t, 2, g.flags(routes, "--unique", "code")...)
-	g.binary = release
+	const sidecar, service = 2, 3 // in g.addrs, which begins with the gateways of the nodes
+	g := &gated{up: startUpstream(t), addrs: []string{freeAddr(t), freeAddr(t), freeAddr(t), ""}}
+	g.processes = newProcesses(t, 2, g.flags(routes, "--unique", "email")...)
+	g.binary = ofRelease(r)
 	for i, p := range g.nodes {
 		p.Flags = []string{"--gateway-addr", g.addrs[i]}
 		g.start(i)
 	}
 	g.awaitReady()
-	sidecars := newProcesses(t, 2)
-	g.startGateway(sidecars, 0, g.addrs[newSidecar], "--config", writeFile(t, routes))
-	if refusesSidecar {
-		sidecars.binary = release
-		g.startGateway(sidecars, 1, g.addrs[oldSidecar], "--config", writeFile(t, routes), "--request-timeout", "1s")
-		eventually.True(t, "the old gateway", func() bool { return sidecars.ready(1) })
+	g.awaitLevel(r.Level)
+	source, err := filepath.Abs("testdata/service/main.go")
+	if err != nil {
+		t.Fatal(err)
 	}
+	startService := func(program func() (string, error)) *process.Process {
+		p, instance := &process.Process{}, exec.Command(built(t, program), "http://"+g.nodes[0].HTTP)
+		p.EndWith(t, instance.Path)
+		g.addrs[service] = startListening(t, p, instance)
+		return p
+	}
+	oldService := startService(func() (string, error) { return r.Build(source) })
+
+	ofService := map[string]string{} // its responses, by key
 	for _, s := range oddlySpelt {
 		g.ask(0, s, s.name).wantsFirst(http.StatusCreated, "run 1 of "+s.name)
+		ran := g.ask(service, s, "service-"+s.name)
+		ran.wantsFirst(http.StatusCreated, ran.body)
+		ofService["service-"+s.name] = ran.body
 	}
-	k := g.createSome(100, 300, 0, 1)
-	g.mustCreate(0, "c1", `{"code":7}`)
+	k, users := g.createSome(100, 300, 0, 1), kept{}
+	for n := range 6 {
+		g.signUp(n%2, users)
+	}
 	g.call(0, "POST", "/v1/keys/lost/claim", `{"on_lapse":"block","lease":"100ms"}`)
-	sidecars.awaitLog(0, "upgrade the nodes first")
+	oldService.Kill()
 
-	backup, restored := filepath.Join(t.TempDir(), "backup"), newProcesses(t, 1)
-	outputOf(t, release, "backup", "--addr", g.nodes[0].HTTP, backup)
-	outputOf(t, binary, "restore", "--node-id", "n1", "--data-dir", restored.nodes[0].Dir, backup)
-	restored.start(0)
-	restored.awaitReady()
-	k.stand(restored, 0)
-
-	g.mustTerminate(upgraded)
+	g.mustTerminate(1)
 	g.binary = binary
-	g.start(upgraded)
-	g.awaitLog(upgraded, stopAllNodes)
-	for _, key := range []string{"usual", "refused"} { // a retry, and a new key
-		if a := g.ask(upgraded, oddlySpelt[0], key); !a.is(http.StatusServiceUnavailable, "unavailable") {
-			t.Errorf("beside the old node, %s gets %d %s, %v", key, a.status, a.body, a.err)
-		}
+	if r.Level < int(fsm.OldestLevel) {
+		g.refusesBesideOldNode(1)
+		g.mustTerminate(1)
 	}
-	if a, err := g.create(upgraded, "refused", "1"); err != nil || a.status != http.StatusServiceUnavailable || !strings.Contains(a.body, stopAllNodes) {
-		t.Errorf("beside the old node, a create gets %+v, %v", a, err)
-	}
-	if g.ready(upgraded) || sidecars.ready(0) {
-		t.Error("the new node or the new gateway is ready beside the old node")
-	}
-
 	g.mustTerminate(0)
 	g.start(0)
+	g.start(1)
 	g.awaitReady()
-	eventually.True(t, "the new gateway", func() bool { return sidecars.ready(0) })
-	for i := range newSidecar + 1 {
-		for _, s := range oddlySpelt {
+	sidecars := newProcesses(t, 1)
+	g.startGateway(sidecars, 0, g.addrs[sidecar], "--config", writeFile(t, routes))
+	sidecars.awaitReady()
+	startService(process.Program("service", "build", ".", source))
+
+	for _, s := range oddlySpelt {
+		for i := range sidecar + 1 {
 			g.ask(i, s, s.name).wantsReplay(http.StatusCreated, "run 1 of "+s.name)
 		}
+		g.ask(service, s, "service-"+s.name).wantsReplay(http.StatusCreated, ofService["service-"+s.name])
+	}
+	if hits := g.up.hits(""); len(hits) != len(oddlySpelt) {
+		t.Errorf("the upstream got %v", hits)
 	}
 	k.stand(g.processes, 0, 1)
-	if a, err := g.create(1, "c2", `{"code":7}`); err != nil || a.status != http.StatusConflict {
-		t.Errorf("a second resource with a unique value: %+v, %v", a, err)
-	}
 	eventually.True(t, "the key that was blocked before to be listed", func() bool {
 		return strings.Contains(g.call(0, "GET", "/v1/keys?state=blocked&all_namespaces=true", "").body, `"key":"lost"`)
 	})
-	if refusesSidecar {
-		sidecars.awaitLog(1, "upgrade the gateway")
-		g.ask(oldSidecar, oddlySpelt[0], "refused").wantsProblem(http.StatusServiceUnavailable, "unavailable")
-	}
-	if hits := g.up.hits(""); len(hits) != len(oddlySpelt) {
-		t.Errorf("the service got %v", hits)
-	}
+	users.areUnique(g.processes, 1)
+	g.deletesAndCreatesAgain(users)
 	g.agree()
+}
+
+// refusesBesideOldNode starts node i, as an operator does who tries a rolling upgrade. The node must name the right step.
+func (g *gated) refusesBesideOldNode(i int) {
+	g.t.Helper()
+	g.start(i)
+	g.awaitLog(i, stopAllNodes)
+	for _, key := range []string{"usual", "refused"} { // a retry, and a new key
+		if a := g.ask(i, oddlySpelt[0], key); !a.is(http.StatusServiceUnavailable, "unavailable") {
+			g.t.Errorf("beside the old node, %s gets %d %s, %v", key, a.status, a.body, a.err)
+		}
+	}
+	if a, err := g.create(i, "refused", "1"); err != nil || a.status != http.StatusServiceUnavailable || !strings.Contains(a.body, stopAllNodes) {
+		g.t.Errorf("beside the old node, a create gets %+v, %v", a, err)
+	}
+	if g.ready(i) {
+		g.t.Error("the new node is ready beside the old node")
+	}
+}
+
+// deletesAndCreatesAgain checks that deleting each resource frees its unique value, and keeps its key.
+func (c *processes) deletesAndCreatesAgain(users kept) {
+	c.t.Helper()
+	for key, was := range users {
+		if a := c.call(0, "DELETE", was.path(c.t), ""); a.status != http.StatusNoContent {
+			c.t.Fatalf("a delete of %s gets %+v", key, a)
+		}
+		c.mustCreate(1, "successor-of-"+key, was.data)
+	}
+	c.kill(0)
+	c.replace(0, c.binary) // it applies the deletes again
+	users.stand(c, 0, 1)
+	for key, was := range users {
+		if a := c.call(0, "GET", was.path(c.t), ""); a.status != http.StatusNotFound {
+			c.t.Errorf("the deleted resource of %s gets %+v", key, a)
+		}
+	}
+}
+
+// path returns the path of the resource that was created.
+func (was told) path(t testing.TB) string {
+	t.Helper()
+	var resource struct{ ID string }
+	if err := json.Unmarshal([]byte(was.first.body), &resource); err != nil {
+		t.Fatal(err)
+	}
+	return "/resources/" + resource.ID
 }
 
 func TestALostNodeOfAnOldReleaseCanBeRemovedAfterTheUpgrade(t *testing.T) {
 	t.Parallel()
 	released.Need(t)
-	c := startRelease(t, release030)
+	c := newProcesses(t, 3)
+	c.binary = ofRelease(released.Named("0.3.0"))
+	for i := range c.nodes {
+		c.start(i)
+	}
+	c.awaitReady()
 	k := c.createSome(20, 30, 0, 1, 2)
 	for i := range c.nodes {
 		c.kill(i)

@@ -77,25 +77,21 @@ check_vulnerabilities() {
   done
 }
 
-# Programs that use package client of a release must still compile. One difference is allowed:
-# since 0.3.0 a Record has a slice, and cannot be compared with ==.
+# Programs that use package client of the last release must still compile.
 check_api() {
-  local apidiff releases release dir broken
-  read_lines releases < <(grep -oE '[0-9a-f]{40}' internal/tests/released/table.go)
-  git cat-file -e "${releases[0]}" 2>/dev/null || {
+  local apidiff release dir=$results/last-release broken
+  release=$(grep -oE '[0-9a-f]{40}' internal/tests/released/table.go | tail -n 1)
+  git cat-file -e "$release" 2>/dev/null || {
     echo "it needs Git, and a clone with the whole history that belongs to this user"
     return $not_run
   }
   apidiff=$(tool apidiff golang.org/x/exp/cmd/apidiff $apidiff_version) || return 1
-  for release in "${releases[@]}"; do
-    dir=$results/release-$release
-    mkdir "$dir" && git archive "$release" | tar -x -C "$dir" && (cd "$dir" && "$apidiff" -w "$dir.api" ./client) || return 1
-    broken=$("$apidiff" -incompatible "$dir.api" ./client) || return 1
-    if grep -vxE -e '' -e '- Record: old is comparable, new is not' <<<"$broken"; then
-      echo "these changes break programs that use the release $release"
-      return 1
-    fi
-  done
+  mkdir "$dir" && git archive "$release" | tar -x -C "$dir" && (cd "$dir" && "$apidiff" -w "$dir.api" ./client) || return 1
+  broken=$("$apidiff" -incompatible "$dir.api" ./client) || return 1
+  if grep -vxE -e '' <<<"$broken"; then
+    echo "these changes break programs that use the release $release"
+    return 1
+  fi
 }
 
 # Every patch in tools/mutants must still apply. scripts/mutants checks that the tests

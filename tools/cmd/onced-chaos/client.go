@@ -142,7 +142,6 @@ func checkTTL(ctx context.Context, n *fault.Node) error {
 			TTL int64 `json:"ttl_ms"`
 		} `json:"settings"`
 	}
-	status.Settings.TTL = (24 * time.Hour).Milliseconds() // early releases do not report it
 	if err := (&statusClient{n.Client}).get(ctx, n.API()+"/v1/cluster", &status); err != nil {
 		return fmt.Errorf("read the nodes' TTL: %w", err)
 	}

@@ -85,10 +85,7 @@ const (
 func (c *statusClient) leaderAt(ctx context.Context, n load.Node) (s clusterStatus) {
 	ctx, cancel := context.WithTimeout(ctx, watchTimeout)
 	defer cancel()
-	// The first does not wait for a paused peer, but early releases lack it.
-	if c.get(ctx, n.API+"/v1/cluster/leader", &s) != nil {
-		_ = c.get(ctx, n.API+"/v1/cluster", &s)
-	}
+	_ = c.get(ctx, n.API+"/v1/cluster/leader", &s) // unlike /v1/cluster, it does not wait for a paused peer
 	return s
 }
 

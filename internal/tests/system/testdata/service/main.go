@@ -1,5 +1,5 @@
 // Command service is a service behind the Go middleware in the tests. When it is built with the
-// packages of an earlier release, it plays an instance that was not upgraded yet.
+// packages of an earlier release, it stores keys as that release did.
 //
 //	service NODE
 //
