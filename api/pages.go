@@ -80,7 +80,7 @@ func (s *server) readyz(x *exchange) error {
 func (s *server) checkReady(x *exchange) bool {
 	err := s.cluster.Ready()
 	if err != nil {
-		rules.Unavailable.With(err.Error()).Write(x)
+		x.sendProblem(rules.Unavailable.With(err.Error()))
 	}
 	return err == nil
 }

@@ -74,7 +74,9 @@ func (l *local) find(c *fsm.Command) (_ *fsm.Outcome, known bool, _ error) {
 		return nil, true, nil
 	}
 	if reused {
-		return &fsm.Outcome{Code: fsm.Code_KEY_REUSED, Time: shown}, true, nil
+		o := rec.RefuseReuse(c)
+		o.Time = shown
+		return o, true, nil
 	}
 	l.met.localReplays.Inc()
 	return &fsm.Outcome{Code: fsm.Code_REPLAY, Record: rec, Time: shown}, true, nil

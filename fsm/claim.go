@@ -23,7 +23,7 @@ func (t *transaction) claim(s slot, c *Command) (*Outcome, error) {
 	case rec == nil:
 		return t.grantUnlessOtherToken(s, c, t.grantUnlessDuplicate)
 	case rec.ReusedBy(c) && !rec.freeFor(c): // a released key may be free for another request (mark.go)
-		return &Outcome{Code: Code_KEY_REUSED}, nil
+		return rec.RefuseReuse(c), nil
 	case rec.State == State_COMPLETED:
 		return t.claimCompleted(s, c)
 	case rec.inFlight(now) && isCopy:
@@ -57,6 +57,23 @@ func (x *Record) ReusedBy(c *Command) bool {
 	isFormer := len(x.FormerFingerprint) > 0 && bytes.Equal(x.FormerFingerprint, c.Fingerprint)
 	isRetry := x.Surface == c.Surface && (bytes.Equal(x.Fingerprint, c.Fingerprint) || isFormer)
 	return !isRetry
+}
+
+// RefuseReuse returns the outcome of c if x.ReusedBy(c). Its reason is for the access log.
+func (x *Record) RefuseReuse(c *Command) *Outcome {
+	if x.Surface != c.Surface {
+		return &Outcome{Code: Code_KEY_REUSED, Reason: "other-api"}
+	}
+	return &Outcome{Code: Code_KEY_REUSED, Reason: "other-fingerprint"}
+}
+
+// ReuseReason returns why x is KEY_REUSED. It returns "" for any other outcome, and for one from a
+// node of 0.18.0 or older.
+func (x *Outcome) ReuseReason() string {
+	if x.GetCode() != Code_KEY_REUSED {
+		return ""
+	}
+	return x.Reason
 }
 
 // smallResponse is the size up to which an outcome includes the response. Every node has all

@@ -137,31 +137,31 @@ func TestFingerprintIsComparedFirst(t *testing.T) {
 	const first = "GRANTED claimed fence=1 attempt=1 lease@1000"
 	other := fingerprint("other")
 	for _, s := range []script{
-		{"before in flight", []step{{0, claim("A"), first}, {1, claim("B", other), "KEY_REUSED"}}},
-		{"before the request id", []step{{0, claim("A"), first}, {1, claim("A", other), "KEY_REUSED"}}},
+		{"before in flight", []step{{0, claim("A"), first}, {1, claim("B", other), "KEY_REUSED other-fingerprint"}}},
+		{"before the request id", []step{{0, claim("A"), first}, {1, claim("A", other), "KEY_REUSED other-fingerprint"}}},
 		{"before the attempt id", []step{
 			{0, claim("A", attempt("me")), first},
-			{1, claim("B", attempt("me"), other), "KEY_REUSED"},
+			{1, claim("B", attempt("me"), other), "KEY_REUSED other-fingerprint"},
 		}},
 		{"before the lapse, which it does not notice", []step{
 			{0, claim("A", block), first},
-			{5000, claim("B", other), "KEY_REUSED"},
+			{5000, claim("B", other), "KEY_REUSED other-fingerprint"},
 			{5001, claim("B"), "OUTCOME_UNKNOWN unknown fence=1 attempt=1 ends@15001"},
 		}},
 		{"before replay", []step{
 			{0, claim("A"), first},
 			{5, complete(1, "done"), "OK completed fence=1 attempt=1 ends@10005 200:done"},
-			{6, claim("B", other), "KEY_REUSED"},
+			{6, claim("B", other), "KEY_REUSED other-fingerprint"},
 		}},
 		{"an empty one is a value like others", []step{
 			{0, claim("A", fingerprint("")), first},
 			{1, claim("B", fingerprint("")), "IN_FLIGHT claimed fence=1 attempt=1 lease@1000"},
-			{1, claim("B"), "KEY_REUSED"},
+			{1, claim("B"), "KEY_REUSED other-fingerprint"},
 		}},
 		{"it names its surface", []step{
 			{0, claim("A"), first},
-			{1, claim("B", surface(Surface_SURFACE_GATEWAY)), "KEY_REUSED"},
-			{1, create("C", "id"), "KEY_REUSED"},
+			{1, claim("B", surface(Surface_SURFACE_GATEWAY)), "KEY_REUSED other-api"},
+			{1, create("C", "id"), "KEY_REUSED other-api"},
 		}},
 	} {
 		s.run(t)
@@ -204,7 +204,7 @@ func TestAClaimIsMadeByTheRulesOfTheLevel(t *testing.T) {
 			{0, byGateway("B"), "GRANTED claimed fence=2 attempt=1 lease@1000"},
 			{0, raise, "OK"},
 			{1, byLevel2("C"), "IN_FLIGHT former claimed fence=1 attempt=1 lease@1000"},
-			{1, byLevel2("C", fingerprint("other")), "KEY_REUSED former"},
+			{1, byLevel2("C", fingerprint("other")), "KEY_REUSED former other-fingerprint"},
 			{2, command(Kind_COMPLETE, "c", []change{in, fenced(1), answering("done")}), "OK completed fence=1 attempt=1 ends@10002 200:done"},
 			{3, byLevel2("C"), "REPLAY former completed fence=1 attempt=1 ends@10002 200:done"},
 		}},

@@ -18,7 +18,7 @@ func (t *transaction) create(c *Command) (*Outcome, error) {
 	case s.rec == nil:
 		return t.createFresh(s, c)
 	case s.rec.ReusedBy(c): // with other data, or through another API
-		return &Outcome{Code: Code_KEY_REUSED}, nil
+		return s.rec.RefuseReuse(c), nil
 	case s.rec.State != State_COMPLETED: // it stands in for a lost record (salvage.go)
 		return t.answerUnknown(s)
 	case !bytes.Equal(s.rec.RequestId, c.RequestId): // a client's retry

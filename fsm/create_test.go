@@ -26,8 +26,8 @@ func TestCreate(t *testing.T) {
 			{0, create("A", "id1", email), first},
 			{9, create("B", "id2", email), `REPLAY completed fence=1 attempt=1 ends@10000 201:{"id":"id1"}`},
 		}},
-		{"another request under the key is refused", []step{{0, create("A", "id1"), first}, {9, create("B", "id2", fingerprint("other")), "KEY_REUSED"}}},
-		{"a claim of the key is another request", []step{{0, create("A", "id1"), first}, {9, claim("B"), "KEY_REUSED"}}},
+		{"another request under the key is refused", []step{{0, create("A", "id1"), first}, {9, create("B", "id2", fingerprint("other")), "KEY_REUSED other-fingerprint"}}},
+		{"a claim of the key is another request", []step{{0, create("A", "id1"), first}, {9, claim("B"), "KEY_REUSED other-api"}}},
 		{"a unique value is taken under another key", []step{
 			{0, create("A", "id1", email), first}, {1, create("B", "id2", email, key("k2")), taken(2, 1)},
 		}},

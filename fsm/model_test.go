@@ -256,7 +256,10 @@ func (m *model) begin(c *Command, place string, x *modelRecord) string {
 		case x.withheld != "" && x.what == what && own:
 			return "SAME_REQUEST" + x.String()
 		case x.what != what && !(x.released && c.Kind == Kind_CLAIM && x.purchase == string(c.Same.GetPurchase())):
-			return "KEY_REUSED"
+			if !strings.HasPrefix(x.what, c.Surface.String()) {
+				return "KEY_REUSED other-api"
+			}
+			return "KEY_REUSED other-fingerprint"
 		case x.state == "completed" && own && c.Kind == Kind_CREATE:
 			return "CREATED" + x.String()
 		case x.state == "completed":

@@ -156,7 +156,7 @@ func TestARefusalIsRecorded(t *testing.T) {
 			{40, retry(allowing("a")), refusedAt(30, 4, "c", "claimed", 20)},
 			{50, retry(allowing("c")), "GRANTED claimed fence=5 attempt=1 lease@1050 same-as=c"},
 		}},
-		{"another request with its key is another request", []step{first, refused, {20, retry(fingerprint("other"), allowing("a")), "KEY_REUSED"}}},
+		{"another request with its key is another request", []step{first, refused, {20, retry(fingerprint("other"), allowing("a")), "KEY_REUSED other-fingerprint"}}},
 	} {
 		s.run(t)
 	}

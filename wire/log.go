@@ -1,8 +1,9 @@
-// This file has the logging that the API and the gateway share: the audit log, trace ids and panics.
+// This file has the logging that the API and the gateway share: the access log, the audit log, trace ids and panics.
 
 package wire
 
 import (
+	"context"
 	"log/slog"
 	"net"
 	"net/http"
@@ -13,6 +14,29 @@ import (
 
 	"github.com/onced/onced/cluster/loglimit"
 )
+
+// Access has the fields of every line of the access log. A line never has a request's path, query, key,
+// credential or body, which may be personal data.
+type Access struct {
+	Port    string // "api" or "gateway": a node may serve both
+	Route   string // the pattern that the path has matched
+	Outcome string // what the client got
+	Status  int
+	Took    time.Duration
+}
+
+// Log writes the line of r, whatever the level of log. more are further fields, as names and values.
+func (a Access) Log(log *slog.Logger, r *http.Request, more ...any) {
+	address, _, _ := net.SplitHostPort(r.RemoteAddr)
+	line := slog.NewRecord(time.Now(), slog.LevelInfo, "request", 0)
+	line.Add("address", address, "method", r.Method, "route", a.Route, "outcome", a.Outcome, "status", a.Status, "ms", Milliseconds(a.Took))
+	line.Add(more...)
+	line.Add("port", a.Port)
+	_ = Traced(log, r).Handler().Handle(context.Background(), line) // the log counts what it cannot write
+}
+
+// Milliseconds returns d as the access log shows it.
+func Milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }
 
 // Audit is a log of who did what. A nil Audit writes nothing.
 type Audit struct {

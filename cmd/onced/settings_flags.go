@@ -61,6 +61,7 @@ type sharedFlags struct {
 	DrainDelay time.Duration `default:"0s" help:"On shutdown, how long to fail readiness checks while still accepting connections, so that a load balancer can stop sending traffic. At most 15s."`
 	LogLevel   slog.Level    `default:"info" help:"Minimum log level: debug, info, warn or error."`
 	LogFormat  string        `default:"text" enum:"text,json" help:"Log format: text or json."`
+	AccessLog  bool          `help:"Log one line per request to a node's API or a gateway, with its route, outcome, status and latency, and the reason for a 422."`
 	ReqTimeout time.Duration `hidden:"" name:"request-timeout" group:"Tuning:" default:"10s" help:"How long a request waits for the cluster to have a leader and commit the request's write."`
 
 	HTTPCert string `group:"TLS:" name:"http-cert" type:"path" placeholder:"FILE" help:"PEM file with the TLS certificate chain to present to clients. By default, a node uses a certificate signed by the cluster's CA."`
@@ -152,7 +153,7 @@ func (c *serveCmd) apiConfig(node *cluster.Node, certificates *cert.Keeper, audi
 		Cluster: node, NewKeys: node.NewKeys(), TTL: c.Default.TTL, Lease: c.Lease, Unique: c.Unique,
 		MaxBody: c.MaxBody, MaxWait: c.MaxWait, MaxInFlight: c.MaxInFlight, MaxInFlightPerNamespace: c.MaxInFlightPerNamespace, MaxWaiters: c.MaxWaiters,
 		IsOperator: certificates.IsOperator, Closed: c.TLS != "" && !c.TLSMigration, OpenMetrics: c.OpenMetrics, Names: c.knownNames(), Audit: audit,
-		Metrics: metrics, Log: log,
+		Metrics: metrics, Log: log, AccessLog: c.AccessLog,
 	}
 }
 
@@ -187,7 +188,7 @@ func (c *sharedFlags) gatewayRoutes() []gateway.Route {
 
 func (c *sharedFlags) gatewayConfig(nodes gateway.Cluster, audit *wire.Audit, log *slog.Logger, metrics prometheus.Registerer) gateway.Config {
 	cfg := c.gatewaySettings
-	cfg.Service = c.serviceName()
+	cfg.Service, cfg.AccessLog = c.serviceName(), c.AccessLog
 	cfg.Cluster, cfg.Routes, cfg.Audit, cfg.Log, cfg.Metrics = nodes, c.gatewayRoutes(), audit, log, metrics
 	for _, raw := range c.Upstream {
 		if u, err := parseUpstream(raw); err == nil { // invalid ones were already reported

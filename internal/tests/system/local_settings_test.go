@@ -50,7 +50,7 @@ func TestTheLocalClusterChecksSettingsAndRestartsWhatTheyReach(t *testing.T) {
 		{command: "ONCED_LEASE=7s cluster up", starts: "n1 n3"},
 		{command: "cluster up"},
 		{command: "ONCED_SERVICE=hunter2 cluster up", starts: gateways, says: `g1 for ONCED_SERVICE\.\nRestarted g1\.\nRestarting g2`},
-		{command: "cluster up --gateway-timeout 9s --access-log", starts: gateways, says: `g3 for ONCED_ACCESS_LOG, ONCED_TIMEOUT\.`},
+		{command: "cluster up --gateway-timeout 9s --access-log", starts: all, says: `g3 for ONCED_ACCESS_LOG, ONCED_TIMEOUT\.`},
 		{command: "cluster up --upstream $service/v2", starts: gateways, says: `g3 for ONCED_UPSTREAM\.`},
 		{command: `echo 'log-level: warn' >"$yaml"; cluster up`, starts: all, says: `g3 for ONCED_LOG_LEVEL\.`},
 

@@ -55,7 +55,7 @@ running_config_of() {
 # built-in gateway, which does not run here.
 values() {
   local omitted='data-dir|tls'
-  [[ $1 == g* ]] || omitted+='|gateway-.*|upstream.*|service|third-party|access-log|max-waiters-per-key'
+  [[ $1 == g* ]] || omitted+='|gateway-.*|upstream.*|service|third-party|max-waiters-per-key'
   awk -v omitted="^($omitted|routes):" '
     /^#/ || $1 ~ omitted { next }
     { sub(/ +# [^#]*$/, "") } # the source of the value

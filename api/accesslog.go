@@ -1,0 +1,63 @@
+package api
+
+import (
+	"errors"
+	"net/http"
+	"time"
+
+	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/wire"
+)
+
+// logAccess writes the line of x to the access log. The line identifies the request by the hash of its key,
+// which `onced key find` takes. It has no error's detail, which may quote the request.
+func (s *server) logAccess(x *exchange, took time.Duration) {
+	if x.isProbe() {
+		return
+	}
+	var more []any
+	if x.key != "" && x.namespace != "" {
+		more = append(more, "key", fsm.Key{Namespace: x.namespace, Key: x.key}.Hash())
+	}
+	if reason := x.decided.ReuseReason(); reason != "" {
+		more = append(more, "reason", reason)
+	}
+	wire.Access{Port: "api", Route: x.route, Outcome: x.outcome(), Status: x.status, Took: took}.Log(s.cfg.Log, x.r, more...)
+}
+
+// isProbe reports whether x is one of the checks that load balancers, Prometheus and gateways repeat all day.
+func (x *exchange) isProbe() bool {
+	switch x.route {
+	case "/livez", "/readyz", "/metrics":
+		return true
+	case "/v1/commands":
+		return x.r.Method == http.MethodGet
+	}
+	return false
+}
+
+// outcome returns what the client got: "first" or "replayed" for a create or a claim, "ok" for any other
+// success, or the type of the error.
+func (x *exchange) outcome() string {
+	switch {
+	case x.problem != nil:
+		return x.problem.Slug
+	case x.status == statusHungUp:
+		return "disconnected"
+	}
+	switch x.decided.GetCode() {
+	case fsm.Code_CREATED, fsm.Code_GRANTED:
+		return "first"
+	case fsm.Code_REPLAY:
+		return "replayed"
+	case fsm.Code_SAME_REQUEST:
+		return rules.SameRequest.Slug
+	}
+	if x.decided != nil { // a gateway gets a refusal as the outcome of its command, with the status 200
+		if p, ok := errors.AsType[*rules.Problem](wire.ProblemOfOutcome(x.decided)); ok {
+			return p.Slug
+		}
+	}
+	return "ok"
+}
