@@ -124,11 +124,6 @@ func (s *Struck) Heal(ctx context.Context) error {
 // Evidence says what shows that the fault had an effect. Call it after Heal.
 func (s *Struck) Evidence() string { return strings.Join(s.injection.evidence, ", ") }
 
-// KillAll kills every node at once; Heal starts them again.
-func (c *Cluster) KillAll(ctx context.Context) error {
-	return (&injection{Cluster: c}).kill(ctx, c.Nodes...)
-}
-
 // AwaitCalm waits until every node is ready and names the same leader, and until that
 // leader reports all nodes healthy.
 func (c *Cluster) AwaitCalm(ctx context.Context) error {

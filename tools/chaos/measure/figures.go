@@ -1,6 +1,6 @@
 // Package measure measures how a cluster behaves under a fault: how long clients have no
-// success and which failures they see, how long a restart takes, and what a power cut
-// destroys. It does not judge whether answers are correct.
+// success and which failures they see, and what a power cut destroys.
+// It does not judge whether answers are correct.
 package measure
 
 import (

@@ -13,6 +13,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/onced/onced/client"
 	"github.com/onced/onced/tools/chaos/fault"
 	"github.com/onced/onced/tools/chaos/node"
 )
@@ -63,30 +64,6 @@ func create(ctx context.Context, n *fault.Node, key string) error {
 
 func createBody(key string) string { return fmt.Sprintf(`{"idempotencyKey":%q,"data":1}`, key) }
 
-// clientsOf returns one client for each node, which uses that node only.
-func clientsOf(nodes []*fault.Node) (clients []Client) {
-	for _, n := range nodes {
-		clients = append(clients, func(ctx context.Context, key string) error { return create(ctx, n, key) })
-	}
-	return clients
-}
-
-// balanced returns a client that behaves like a load balancer: it uses the nodes in turn,
-// and tries the next one if a connection is refused.
-func balanced(nodes []*fault.Node) Client {
-	var turn atomic.Int64
-	return func(ctx context.Context, key string) (err error) {
-		first := int(turn.Add(1))
-		for i := range nodes {
-			err = create(ctx, nodes[(first+i)%len(nodes)], key)
-			if !errors.Is(err, syscall.ECONNREFUSED) {
-				return err
-			}
-		}
-		return err
-	}
-}
-
 // HTTPClient returns a client with the retry loop of a program that has no library: it uses the nodes in
 // turn, and tries the next one after any failure, or after a second without a response.
 func HTTPClient(c *fault.Cluster) Client {
@@ -103,6 +80,31 @@ func HTTPClient(c *fault.Cluster) Client {
 		}
 		return err
 	}
+}
+
+// GoClient returns a client that does work under each key through package client. Call stop
+// while the cluster still runs: it waits for the releases of calls that were broken off.
+func GoClient(cluster *fault.Cluster) (_ Client, stop func() error, _ error) {
+	cfg := client.Config{HTTPClient: &http.Client{Transport: &http.Transport{DialContext: cluster.DialContext, MaxIdleConnsPerHost: 64}}}
+	for _, n := range cluster.Nodes {
+		cfg.Nodes = append(cfg.Nodes, n.HTTPAddr)
+	}
+	c, err := client.New(cfg)
+	if err != nil {
+		return nil, nil, err
+	}
+	stop = func() error {
+		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+		defer cancel()
+		return c.Shutdown(ctx)
+	}
+	return func(ctx context.Context, key string) error {
+		err := c.Do(ctx, key, func(context.Context, client.Claim) error { return nil })
+		if known, ok := errors.AsType[*client.Error](err); ok {
+			return Failure(known.Code())
+		}
+		return err
+	}, stop, nil
 }
 
 // startStream starts the clients. Their keys begin with name.
@@ -174,11 +176,11 @@ func (s *stream) stop() {
 	s.running.Wait()
 }
 
-// callsOf returns the finished calls of the given clients.
-func (s *stream) callsOf(clients ...int) []call {
+// callsOf returns the finished calls of one client.
+func (s *stream) callsOf(client int) []call {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.DeleteFunc(slices.Clone(s.calls), func(c call) bool { return !slices.Contains(clients, c.client) })
+	return slices.DeleteFunc(slices.Clone(s.calls), func(c call) bool { return c.client != client })
 }
 
 // awaitSuccesses waits until every client has had 10 successes with calls due after since,

@@ -65,7 +65,7 @@ func (o *oncedContender) setting() string {
 }
 
 func (o *oncedContender) start(ctx context.Context, dir string) (err error) {
-	if o.cluster, err = startCluster(ctx, o.program, dir, "", nil, o.flags); err != nil {
+	if o.cluster, err = startCluster(ctx, o.program, dir, nil, o.flags); err != nil {
 		return err
 	}
 	if o.library, err = library.New(library.Config{Nodes: o.cluster.addrs()}); err != nil {

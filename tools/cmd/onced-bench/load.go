@@ -48,7 +48,6 @@ type bench struct {
 	pids      []int
 	generator *generator // makes the requests
 	recorded  [][]byte   // answers to keys 0 and up, to compare replays with
-	charges   bool       // send requests to the service behind the gateway, not to POST /create
 	file      *cert.File // the CA and secret of a cluster that speaks TLS; nil for plain text
 	token     string     // sent with each request, or empty
 

@@ -65,7 +65,7 @@ func (l *localCommand) Run(ctx context.Context, to streams) error {
 			return err
 		}
 	}
-	return l.withCluster(ctx, to, "", func(c *localCluster) error {
+	return l.withCluster(ctx, to, func(c *localCluster) error {
 		b := newBench(l.loadOptions, c.addrs(), c.pids())
 		if l.TLS {
 			token, err := c.createToken(ctx, "client")
@@ -82,9 +82,9 @@ func (l *localCommand) Run(ctx context.Context, to streams) error {
 	})
 }
 
-// withCluster starts a cluster, calls use, and removes the cluster. If upstream is not empty, every
-// node also runs a gateway to that service. A node that does not stop gracefully is an error.
-func (o *clusterOptions) withCluster(ctx context.Context, to streams, upstream string, use func(*localCluster) error) (err error) {
+// withCluster starts a cluster, calls use, and removes the cluster.
+// A node that does not stop gracefully is an error.
+func (o *clusterOptions) withCluster(ctx context.Context, to streams, use func(*localCluster) error) (err error) {
 	dir, err := os.MkdirTemp(o.Dir, "onced-bench-")
 	if err != nil {
 		return fmt.Errorf("make directory: %w", err)
@@ -96,7 +96,7 @@ func (o *clusterOptions) withCluster(ctx context.Context, to streams, upstream s
 		return err
 	}
 	fmt.Fprintf(to.progress, "starting three nodes of %s in %s\n", binary, dir)
-	c, err := startCluster(ctx, binary, dir, upstream, o.file, o.ServeArg)
+	c, err := startCluster(ctx, binary, dir, o.file, o.ServeArg)
 	if err != nil {
 		return fmt.Errorf("start cluster: %w", err)
 	}

@@ -54,8 +54,8 @@ func cells(t *testing.T, lines string) []cell {
 
 func TestWhatBeginsAtFixedTimesNeedsTimers(t *testing.T) {
 	for args, want := range map[string]bool{
-		"load": false, "local --keys 9": false, "gateway": false, "load --rate=100": true, "local --rate 100": true,
-		"compare --rounds 0": true, "scale": true, "payment": true,
+		"load": false, "local --keys 9": false, "load --rate=100": true, "local --rate 100": true,
+		"compare --rounds 0": true, "large dir": true, "payment": true,
 	} {
 		if got := needsPreciseTimers(strings.Fields(args)); got != want {
 			t.Errorf("%s: %v", args, got)

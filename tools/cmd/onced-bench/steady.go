@@ -134,7 +134,7 @@ func (l *localCommand) measureSteady(ctx context.Context, to streams, connection
 func (l *localCommand) createUntil(ctx context.Context, to streams, ttl time.Duration, connections int, enough func([]period) bool) (all []period, err error) {
 	options := l.clusterOptions
 	options.ServeArg = l.flagsWithTTL(ttl)
-	err = options.withCluster(ctx, to, "", func(c *localCluster) error {
+	err = options.withCluster(ctx, to, func(c *localCluster) error {
 		b := newBench(l.loadOptions, c.addrs(), c.pids())
 		lag := &removalLag{node: c.nodes[0], ttl: ttl}
 		b.options.Warmup, b.options.Duration = 0, l.Expiry+l.Warmup

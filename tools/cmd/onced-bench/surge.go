@@ -131,7 +131,7 @@ func (c *surgeCommand) measure(ctx context.Context, system surgeTarget) (surgeFi
 const maxIdle = 600
 
 func (c *surgeCommand) withOnced(ctx context.Context, to streams, use func(surgeTarget) error) error {
-	return c.withCluster(ctx, to, "", func(cluster *localCluster) error {
+	return c.withCluster(ctx, to, func(cluster *localCluster) error {
 		b := newBench(loadOptions{ValueBytes: c.ValueBytes}, cluster.addrs(), nil)
 		var idle [clusterSize]chan *operator
 		for node := range idle {

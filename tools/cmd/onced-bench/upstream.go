@@ -69,8 +69,8 @@ func (upstreamCommand) Run(ctx context.Context, to streams) error {
 	return err
 }
 
-// charges is the service. Each request creates a charge. The answer has the same form and length as
-// that of a node's POST /create, so their costs can be compared.
+// charges is the service. Each request creates a charge. The answer has the same form as
+// that of a node's POST /create, so one function checks both.
 type charges struct{ made atomic.Int64 }
 
 func (c *charges) ServeHTTP(w http.ResponseWriter, r *http.Request) {

@@ -121,7 +121,6 @@ type operator struct {
 	*rawhttp.Conn
 	generator *generator
 	recorded  [][]byte // the first answers to the keys that are replayed, by number
-	charges   bool     // send requests to the service behind the gateway, not to POST /create
 	// responseBytes, unless it is 0, makes each request a payment whose response has that size (payment.go).
 	responseBytes int
 
@@ -131,7 +130,7 @@ type operator struct {
 }
 
 func (b *bench) newOperator(c *rawhttp.Conn) *operator {
-	o := &operator{Conn: c, generator: b.generator, recorded: b.recorded, charges: b.charges, responseBytes: b.responseBytes}
+	o := &operator{Conn: c, generator: b.generator, recorded: b.recorded, responseBytes: b.responseBytes}
 	if b.token != "" {
 		o.credential = "\r\nAuthorization: Bearer " + b.token
 	}
@@ -216,21 +215,7 @@ func (o *operator) post(ctx context.Context, number uint64) (rawhttp.Answer, []b
 	if o.responseBytes > 0 {
 		return o.postPayment(ctx, number)
 	}
-	if o.charges {
-		return o.postCharge(ctx, number)
-	}
 	return o.postCreate(ctx, number)
-}
-
-// postCharge sends a request to the service behind the gateway, directly or through the
-// gateway.
-func (o *operator) postCharge(ctx context.Context, number uint64) (rawhttp.Answer, []byte, error) {
-	o.body = o.generator.appendData(o.body[:0], number)
-	o.request = append(o.request[:0], "POST "+chargePath+" HTTP/1.1\r\nHost: localhost\r\nIdempotency-Key: "...)
-	o.request = append(o.generator.appendKey(o.request, number), o.credential...)
-	o.finishHeaders()
-	a, err := o.Exchange(ctx, o.request)
-	return a, o.body, err
 }
 
 // postCreate sends POST /create to a node.

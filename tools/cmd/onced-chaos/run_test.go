@@ -95,8 +95,7 @@ func TestARunSaysWhatIsNotInstalledBeforeItStartsAnything(t *testing.T) {
 	t.Setenv("PATH", t.TempDir())
 	for args, want := range map[string]string{
 		"run": "iproute2 e2fsprogs iptables strace", "run --faults=kill-node": "iproute2 e2fsprogs",
-		"measure failover": "iproute2 e2fsprogs iptables strace", "measure rolling": "iproute2 e2fsprogs", "measure clients": "python3 haproxy",
-		"measure clients --only=go,python": "python3",
+		"measure failover": "iproute2 e2fsprogs iptables strace",
 	} {
 		t.Chdir(t.TempDir())
 		said, status := called(t.Context(), strings.Fields(args)...)
