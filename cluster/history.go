@@ -52,7 +52,7 @@ func (h *leaderHistory) get() []LeaderChange {
 	return append([]LeaderChange{}, h.changes...)
 }
 
-// setFromLeader takes the history from a leader. Leaders of earlier releases send none.
+// setFromLeader takes the history from a leader.
 func (h *leaderHistory) setFromLeader(leader string, changes []LeaderChange) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

@@ -37,7 +37,7 @@ type pong struct {
 	Ready    bool   `json:"ready"`
 	Reason   string `json:"reason,omitempty"` // why it is not
 	Level    uint32 `json:"level"`            // the highest feature level it supports (upgrade.go)
-	// Logged is the index of the last entry in its log. Releases up to 0.14.0 leave it out.
+	// Logged is the index of the last entry in its log.
 	Logged uint64 `json:"logged,omitempty"`
 	// TLS is "on", "off", or "migration", which also accepts plain text. File is the digest of the
 	// cluster file, which has the certificate authorities.
@@ -58,7 +58,7 @@ type pong struct {
 
 // pinger sends pings, and remembers the last answer of each peer.
 type pinger struct {
-	*process            // cfg, and backOff
+	*process            // cfg, log and backOff
 	links    *rpc.Links // the connections to the peers
 	contacts sync.Map   // the last contact with each peer, by node id
 }
@@ -73,7 +73,10 @@ func (p *pinger) ping(ctx context.Context, id string, question ping) (answer pon
 		return pong{}, err
 	}
 	report := election.Report{Fitness: answer.Fitness, Sync: time.Duration(answer.Sync) * time.Millisecond, CutOff: answer.CutOffFrom == p.cfg.NodeID}
-	p.contacts.Store(id, contact{answer.HTTPAddr, answer.Role, answer.Applied, report, time.Now()})
+	if TooOld(answer.Version) && answer.Version != p.contact(id).version {
+		p.log.Warn("a peer runs too old a release, and "+UpgradeStep, "peer", id, "release", answer.Version)
+	}
+	p.contacts.Store(id, contact{answer.HTTPAddr, answer.Version, answer.Role, answer.Applied, report, time.Now()})
 	return answer, nil
 }
 
@@ -92,6 +95,7 @@ func (p *pinger) awaitPong(ctx context.Context, id string) (pong, error) {
 // contact is what a peer said when it last answered.
 type contact struct {
 	httpAddr string // for clients
+	version  string // its release
 	role     string
 	applied  uint64
 	report   election.Report // its Age is not set: see at

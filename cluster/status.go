@@ -33,7 +33,7 @@ type ClusterStatus struct {
 	Gateways []Gateway `json:"gateways"`
 	// EndingTokens warn of API tokens: a caller still uses a secret that will soon expire (endingSecrets).
 	EndingTokens []EndingToken `json:"ending_tokens,omitempty"`
-	// Settings are those of the responding node. Package api adds them. Nodes up to 0.10.0 report none.
+	// Settings are those of the responding node. Package api adds them.
 	Settings *KeySettings `json:"settings,omitempty"`
 }
 
@@ -78,7 +78,7 @@ type Condition struct {
 	StoreLimit int64 `json:"store_limit_bytes,omitempty"`
 	// StoreDamaged: the node has found damage in its store, and must be replaced. It may still be healthy.
 	StoreDamaged bool `json:"store_damaged,omitempty"`
-	// Overloaded: the node refuses the new keys that it cannot store soon. Nodes up to 0.17.0 do not report it.
+	// Overloaded: the node refuses the new keys that it cannot store soon.
 	Overloaded bool `json:"overloaded,omitempty"`
 	// LastBackup is when a backup was last reported to it as stored, since it started.
 	LastBackup Stamp `json:"last_backup_at,omitzero"`

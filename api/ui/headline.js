@@ -48,6 +48,9 @@ function problems() {
   const unreached = speaksForCluster() ? [] : nodes.filter(isDown);
   if (unreached.length) say("bad", node + " cannot reach " + ids(isDown),
     "Start any node that is down. If all are running, the others may be serving without " + node + ": check that it can connect to their Raft ports.");
+  const old = ids(n => /^0\.(\d|1[0-7])\./.test(n.version)); // cluster.TooOld
+  if (old) say("bad", "The release of " + old + " is too old",
+    "A rolling upgrade starts at 0.18.0. Stop all nodes and start them all with the new release, or first upgrade each node to 0.18.0.");
   const damaged = ids(n => n.store_damaged);
   if (damaged) say("bad", "The store of " + damaged + " is damaged", "Replace a damaged node soon, even if it still serves. Before you stop it, run ", code("onced status"),
     ", which names the next step: the quorum may need the node's vote, or the node may have the only copy of some keys. See \"A store is damaged\" in docs/runbook.md.");

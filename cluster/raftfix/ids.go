@@ -23,7 +23,7 @@ func WithIDs(c Carrier) Carrier { return withIDs{c} }
 
 type withIDs struct{ Carrier }
 
-// EncodePeer returns the sender's name in a message. Every release only compares, stores and logs it.
+// EncodePeer returns the sender's name in a message. The receiver only compares, stores and logs it.
 func (c withIDs) EncodePeer(id raft.ServerID, addr raft.ServerAddress) []byte {
 	return c.Carrier.EncodePeer(id, peer.RaftTarget(id, addr))
 }

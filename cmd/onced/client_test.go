@@ -144,7 +144,7 @@ func TestEachCommandIsOneCall(t *testing.T) {
 // What nodes do not know of uses goes to stderr, because scripts read the table.
 func TestTokenListSaysWhichUsesAreNotKnown(t *testing.T) {
 	for answer, want := range map[string]string{
-		`{"tokens":[]}`: "A node is unreachable or runs an older release, so more recent uses may be missing.\n",
+		`{"tokens":[]}`: "A node is unreachable, so more recent uses may be missing.\n",
 		`{"tokens":[],"uses_since":"2026-12-01T08:00:00.000Z"}`: "Uses before 2026-12-01T08:00:00.000Z are not known.\n",
 	} {
 		s := newStandIn(t, 200, answer)

@@ -72,6 +72,10 @@ var conditions = []condition{
 	{fails: "missing or not ready: n3", page: "n3 is down", cause: func(s *report) { s.down(2) }},
 	{fails: "missing or not ready: n3", page: "n3 is not ready", cause: func(s *report) { s.Nodes[2].Healthy, s.Nodes[2].Reason = false, "it is stopping" }},
 
+	{fails: "the release of n2 is too old", page: "The release of n2 is too old", cause: func(s *report) { s.Nodes[1].Version = "0.17.0" }},
+	{fails: "the release of n2 is too old", page: "The release of n2 is too old", cause: func(s *report) { s.Nodes[1].Version = "0.6.0" }},
+	{page: allIsWell, cause: func(s *report) { s.Nodes[1].Version = "0.18.0" }},
+
 	{alert: "OncedStoreDamaged", fails: "damaged: replace the node", page: "The store of n2 is damaged", cause: func(s *report) { s.damage(1) }},
 	{fails: "damaged: replace the node", page: "The store of n2 is damaged", cause: func(s *report) { s.damage(1); s.Nodes[1].Healthy, s.Nodes[1].Reason = false, "damage" }},
 	{fails: "first bring back n3", page: "The store of n2 is damaged", cause: func(s *report) { s.damage(1); s.down(2) }},

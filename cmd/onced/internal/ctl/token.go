@@ -113,7 +113,7 @@ func (c *tokenListCmd) Run(s *console.Session) error {
 	if err := table.Flush(); err != nil {
 		return err
 	}
-	known := "A node is unreachable or runs an older release, so more recent uses may be missing."
+	known := "A node is unreachable, so more recent uses may be missing."
 	if answer.UsesSince != 0 {
 		known = fmt.Sprintf("Uses before %s are not known.", answer.UsesSince)
 	}

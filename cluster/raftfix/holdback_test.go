@@ -18,41 +18,7 @@ func removalOfFollower(t *testing.T) []*raft.Log {
 	return removal
 }
 
-func TestANodeTakesItsRemovalOnlyOnceThatIsCommitted(t *testing.T) {
-	f, removal := newFollower(t), removalOfFollower(t)
-	if f.sendCommitted(2, removal, 1) {
-		t.Error("the uncommitted removal is taken")
-	}
-	if !f.sendCommitted(2, removal, 2) {
-		t.Error("the committed removal is refused")
-	}
-}
-
-func TestAMessageWithAnEntryOfALaterTermIsRefused(t *testing.T) {
-	f := newFollower(t)
-	mix := []*raft.Log{entries(t, 2, "stale")[0], entries(t, 3, "a", "b")[1]}
-	if f.sendCommitted(2, mix, 1) {
-		t.Error("a mix of two logs is taken")
-	}
-}
-
-func TestAVoteIsForOneOfTwoOlderNodesWithTheSameOwnAddress(t *testing.T) {
-	f := newFollower(t)
-	for _, ask := range []struct {
-		id   string
-		want bool
-	}{{"n2", true}, {"n3", false}, {"n2", true}} {
-		header := raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax, ID: []byte(ask.id), Addr: []byte("0.0.0.0:7001")}
-		var resp raft.RequestVoteResponse
-		err := f.leader.RequestVote("follower", followerAddr, &raft.RequestVoteRequest{RPCHeader: header, Term: 2, LastLogTerm: 1, LastLogIndex: 1}, &resp)
-		if err != nil || resp.Granted != ask.want {
-			t.Errorf("%s got the vote: %v, want %v (%v)", ask.id, resp.Granted, ask.want, err)
-		}
-	}
-}
-
-// The peer has no filter, as if it ran a release that takes these messages.
-func TestALeaderHoldsBackWhatAnOlderPeerWouldTake(t *testing.T) {
+func TestALeaderHoldsBackEndedTermsAndAPeersOwnRemoval(t *testing.T) {
 	f := newFollower(t) // in term 1. Here it is the sender
 	go func() {
 		for {
