@@ -37,6 +37,7 @@ func TestDataThatWouldBeStoredAsSomethingElseIsRefused(t *testing.T) {
 		{[]struct{ Name *string }{{new("M\xfcller")}}, "UTF-8"},
 		{json.RawMessage(requestBody), "Key: body.IdempotencyKey"},
 		{map[string]any{"data": 1, "fingerprint": "f", "idempotencyKey": "k"}, "Key: body.IdempotencyKey"},
+		{map[string]any{"data": 1, "fingerprint": "f", "idempotencyKey": "k", "ttl": "3d"}, "Key: body.IdempotencyKey"},
 	} {
 		_, err := c.c.CreateResource(c.ctx, tc.data, client.CreateOptions{})
 		if e := c.refused(tc.want, err, client.ErrBadRequest); e.Status != 0 || e.Ambiguous || !strings.Contains(e.Detail, tc.want) {

@@ -68,9 +68,7 @@ func TestClients(t *testing.T) {
 		t.Run("resources", func(t *testing.T) {
 			t.Parallel()
 			testLostCreates(t, plain, direct)
-			testOlderNode(t, direct)
-			testFindAtOlderNode(t, direct)
-			testFingerprintAtOlderNode(t, languages)
+			testOlderNode(t, languages)
 		})
 		for _, l := range direct {
 			t.Run("other programs, "+l.name, func(t *testing.T) {

@@ -302,7 +302,7 @@ type event struct {
 	Retryable, Replayed        bool
 	Key, Operation, State      string // of the earlier call, with SameRequest, and so is CreatedAt
 	CreatedAt                  time.Time
-	ResourceID                 string // with DuplicateResource
+	ResourceID, Field          string // with DuplicateResource
 }
 
 func (e event) String() string {

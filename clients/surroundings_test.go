@@ -75,7 +75,7 @@ func testWholeRequestAsData(t *testing.T, c *cluster, l language) {
 	w := l.start(t, c, nil)
 	w.ask("createResource", options{"key": l.name + "-whole"}, body).returns()
 	w.ask("createResource", nil, map[string]any{"idempotencyKey": "a", "data": 1, "more": 2}).returns()
-	for _, refused := range []any{body, map[string]any{"idempotencyKey": "a", "data": 1, "fingerprint": "f"}} {
+	for _, refused := range []any{body, map[string]any{"idempotencyKey": "a", "data": 1, "fingerprint": "f"}, map[string]any{"idempotencyKey": "a", "data": 1, "ttl": "3d"}} {
 		if e := w.ask("createResource", nil, refused).wants("threw OncedError bad-request"); !strings.Contains(e.Message, "a whole request body") {
 			t.Errorf("%v: the error does not say why: %s", refused, e.Message)
 		}

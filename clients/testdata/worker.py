@@ -93,7 +93,7 @@ def begin(id, key, options=None, then=None):
             value = asyncio.run(client.once_async(key, on_loop_too(work), **options)) if on_loop else client.once(key, work, **options)
         say(id=id, event="returned", value=value)
     except Exception as error:
-        known = {name: getattr(error, name, None) for name in ("code", "retryable", "replayed", "key", "operation", "state")}
+        known = {name: getattr(error, name, None) for name in ("code", "retryable", "replayed", "key", "operation", "state", "field")}
         known["resourceId"] = getattr(error, "resource_id", None)
         created_at = error.created_at.isoformat() if hasattr(error, "created_at") else None
         cause = error.__cause__ and str(error.__cause__)

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/cluster"
@@ -108,6 +109,29 @@ func TestACreateIsComparedByItsFingerprint(t *testing.T) {
 	r.fails("create k --data 1 --fingerprint b", "key-reused")
 	r.fails("create k --data 1 --fingerprint=", "key-reused")
 	r.fails("create k --data 1 --fingerprint \xff", "UTF-8")
+}
+
+func TestACreateAndAnImportChooseTheirTTL(t *testing.T) {
+	r := newResourceRig(t)
+	for _, ttl := range []string{"31d", "10ms", "0s", "soon"} {
+		r.fails("create k --data 1 --ttl "+ttl, `ttl: got "`+ttl)
+		r.fails("import - --ttl "+ttl, "--ttl")
+	}
+	r.fails("create k --data 1 --ttl=", "is empty")
+	r.succeeds("list", "no resources")
+
+	r.succeeds("create k --data 1 --fingerprint f --ttl 3d", "")
+	r.succeeds("create k --data 1 --fingerprint f --ttl 1h", "No new resource")
+	if record, err := r.node.Lookup("default", "k"); err != nil || record.GetTtl() != (72*time.Hour).Milliseconds() {
+		t.Errorf("the key is %v, %v", record, err)
+	}
+	earliest := time.Now().Add(47 * time.Hour)
+	_, said, err := r.run("import - --ttl 2d")
+	_, rest, _ := strings.Cut(said, "safe to run again until ")
+	until, _, _ := strings.Cut(rest, ",")
+	if deadline, _ := time.Parse(time.RFC3339, until); err != nil || deadline.Before(earliest) {
+		t.Errorf("error %v, messages:\n%s", err, said)
+	}
 }
 
 func TestAListOfResourcesHasAllPagesOrFails(t *testing.T) {

@@ -18,6 +18,7 @@ type resourceImportCmd struct {
 	File      string          `arg:"" nonempty:"" help:"JSON Lines, a sequence of JSON objects, or one JSON array, plain or gzipped. Use - for standard input."`
 	Format    importer.Format `enum:"auto,export,bodies,documents" default:"auto" help:"What the records are: export (of onced resource list), bodies (of POST /create) or documents. With auto, the first record decides."`
 	KeyPrefix string          `nonempty:"" placeholder:"TEXT" help:"Use new idempotency keys, so that records are stored again. It replaces the default prefix, import:, or goes before the key of a body."`
+	TTL       *time.Duration  `name:"ttl" placeholder:"DURATION" help:"How long the keys are remembered, and so how long the import is safe to repeat: 1s to 30d. The ttl of a body takes precedence. Default: the node's --ttl, which is 24h unless set."`
 }
 
 func (*resourceImportCmd) Help() string {
@@ -27,6 +28,12 @@ func (*resourceImportCmd) Help() string {
 func (c *resourceImportCmd) Run(s *console.Session) error {
 	if importer.CheckKeyPrefix(c.KeyPrefix) != nil {
 		return fmt.Errorf("--key-prefix %.40q makes invalid keys: use up to 223 visible ASCII characters", c.KeyPrefix)
+	}
+	var ttl time.Duration
+	if c.TTL != nil {
+		if ttl = *c.TTL; !importer.IsTTL(ttl) {
+			return fmt.Errorf("--ttl %v is out of range: use 1s to 30d", ttl)
+		}
 	}
 	input := s.Stdin
 	if c.File != "-" {
@@ -41,7 +48,7 @@ func (c *resourceImportCmd) Run(s *console.Session) error {
 	if err != nil {
 		return err
 	}
-	run := importer.Import{Cluster: nodes, Format: c.Format, KeyPrefix: c.KeyPrefix, Namespace: c.Namespace, Outcomes: s.Stdout, Messages: s.Stderr}
+	run := importer.Import{Cluster: nodes, Format: c.Format, KeyPrefix: c.KeyPrefix, TTL: ttl, Namespace: c.Namespace, Outcomes: s.Stdout, Messages: s.Stderr}
 	if stderr, ok := s.Stderr.(console.TextWriter); ok && console.IsTerminal(stderr.To) {
 		run.Terminal, run.OutcomesOnTerminal = stderr.To, console.IsTerminal(s.RawStdout)
 	}

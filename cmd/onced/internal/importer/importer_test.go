@@ -200,6 +200,27 @@ func TestTheOldestKeyMayComeLast(t *testing.T) {
 	})
 }
 
+func TestTheDeadlineIsThatOfTheShortestTTL(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		const plain, short, long = `{"idempotencyKey":"a","data":1}`, `{"idempotencyKey":"b","data":1,"ttl":"10s"}`, `{"idempotencyKey":"c","data":1,"ttl":"3d"}`
+		r.Format = Bodies
+		for i, c := range []struct {
+			flag, want time.Duration
+			input      []string
+		}{
+			{0, 72 * time.Hour, []string{long}},
+			{0, ttl, []string{long, plain}},
+			{0, 10 * time.Second, []string{long, plain, short}},
+			{time.Hour, time.Hour, []string{long, plain}},
+			{time.Hour, 72 * time.Hour, []string{long}},
+		} {
+			r.KeyPrefix, r.TTL = fmt.Sprint(i), c.flag
+			time.Sleep(time.Until(time.Now().Truncate(time.Second).Add(1500 * time.Millisecond)))
+			r.run(true, "until "+time.Now().Add(c.want).Format(time.RFC3339), lines(c.input...))
+		}
+	})
+}
+
 func TestAKeyThatTheLibraryRefusesFailsOnlyItsRecord(t *testing.T) {
 	withRig(t, func(t *testing.T, r *rig) {
 		r.run(false, "1 created, 0 already imported, 0 duplicate, 1 failed", lines(`{"idempotencyKey":"user-<nil>","data":1}`, `{"idempotencyKey":"user-2","data":2}`))
