@@ -24,12 +24,12 @@ func TestASecretIsReadHoweverItWasSaved(t *testing.T) {
 		"\ufeffa\n\ufeffb":           "a\nb",
 		"\xff\xfea\x00\n\x00b\x00":   "a\nb",
 		"\xfe\xff\x00a\x00\n\x00b":   "a\nb",
-		"\xff\xfea\x00\n\x00b\x00\n": "",
+		"\xff\xfea\x00\n\x00b\x00\n": "a\nb\ufffd", // half a character must not vanish
 	} {
 		if err := os.WriteFile(path, []byte(saved), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if got, err := ReadSecret(path); string(got) != want || (err != nil) != (want == "") {
+		if got, err := ReadSecret(path); string(got) != want || err != nil {
 			t.Errorf("%q is read as %q (%v), want %q", saved, got, err, want)
 		}
 	}
