@@ -295,7 +295,7 @@ func TestAnOutageEndsTheRunThoughThePipeIsOpen(t *testing.T) {
 
 func TestAWrapperIsRefusedInEveryLayoutUnlessTheFormatIsGiven(t *testing.T) {
 	withRig(t, func(t *testing.T, r *rig) {
-		for _, wrapper := range []string{`{"users":[{},{}],"total":2}`, `{"data":{"users":[{},{}]}}`, `{"age":{"0":3,"1":4},"city":{"0":"a","1":"b"}}`} {
+		for _, wrapper := range []string{`{"users":[{},{}],"total":2}`, `{"data":{"users":[{},{}]}}`, `{"age":{"0":3,"1":4},"city":{"0":"a","1":"b"}}`, `{"age":[3,4],"city":["a","b"]}`, `{"n":1e999,"ids":[0,1,2,3,4,5,6,7,8,9]}`} {
 			r.Format = Auto
 			for _, input := range []string{wrapper, indented(wrapper, " "), "[" + wrapper + "]"} {
 				if r.run(false, "seems to wrap the records", lines(input)); len(r.outcomes) != 0 {
@@ -321,8 +321,8 @@ func TestALongMapByIDIsRefusedWhereverItIs(t *testing.T) {
 	})
 }
 
-func TestPagesGetAWarningUnlessTheFormatIsGiven(t *testing.T) {
-	const page = "a list of 10 or more objects"
+func TestPagesAreRefusedUnlessTheFormatIsGiven(t *testing.T) {
+	const page = "seems to wrap the records"
 	list := func(n int, item string) string { return "[" + strings.Repeat(item+",", n-1) + item + "]" }
 	withRig(t, func(t *testing.T, r *rig) {
 		for _, c := range []struct {
@@ -341,13 +341,13 @@ func TestPagesGetAWarningUnlessTheFormatIsGiven(t *testing.T) {
 			{Documents, `[{"a":1,"b":2,"c":3,"d":4,"e":5,"f":{}},{}]`, ""},
 		} {
 			r.Format = Auto
-			if r.run(true, c.want, lines(c.input)); strings.Contains(r.said, "Warning") != (c.want != "") {
-				t.Errorf("%s gets: %s", c.input, r.said)
+			r.run(c.want == "", c.want, lines(c.input))
+			stored := len(r.outcomes)
+			if (stored == 0) != (c.want == page) {
+				t.Errorf("%s has the outcomes %+v", c.input, r.outcomes)
 			}
-			r.Format = c.format // it gives the same keys, so nothing is created
-			if r.run(true, "0 created", lines(c.input)); strings.Contains(r.said, "Warning") {
-				t.Errorf("with --format %s, %s gets: %s", c.format, c.input, r.said)
-			}
+			r.Format = c.format // it gives the same keys
+			r.run(true, fmt.Sprintf(", %d already imported", stored), lines(c.input))
 		}
 	})
 }

@@ -7,11 +7,11 @@ import (
 )
 
 // This file reads JSON Lines. A line that leaves a bracket open is either truncated, and must not stop the
-// next line, or it begins a record that spans lines, whose inner objects must not pass for records:
+// import, or it begins a record that spans lines, whose inner objects must not pass for records:
 //
-//	{"n":1,"tags":[      fails            {"n":1,"tags":[      one record
-//	{"n":2}              a record         {"tag":2}
-//	{"n":3}              a record         ]}
+//	{"n":1,"ta      fails        {"n":1,"tags":[   one record     {"n":1,"tags":[   fails
+//	{"n":2}         a record     {"tag":2}                        {"tag":2}         fails: it may be an item
+//	{"n":3}         a record     ]}                               {"n":3}           a record
 //
 // So such a line begins a span, which takes further lines until its brackets close, or a line begins anew.
 
@@ -21,7 +21,6 @@ type span struct {
 	text   []byte
 	lines  []int // their numbers
 	indent int   // of the first line
-	nested bool  // the last line is indented further than that
 	end    byte  // the last one that is not blank
 	piece  bool  // it is known to be no whole record
 }
@@ -52,7 +51,7 @@ func (s *splitter) lines() error {
 			open, inList = next, false
 		}
 		closed := open.depth <= 0
-		if closed && inList && isJSON(open.text) && s.moreOfARecordFollows() {
+		if closed && inList && isJSON(open.text) {
 			open.piece = true
 		}
 		if closed || open.piece || len(open.text) > maxRecord {
@@ -99,20 +98,18 @@ func (p *span) extend(part []byte) {
 
 func (p *span) join(line *span) {
 	p.lines = append(p.lines, line.lines...)
-	p.nested = line.indent > p.indent
 	p.extend(line.text)
 }
 
 // continues reports whether line belongs to the open span before it.
 func (s *splitter) continues(open, line *span) bool {
 	switch spansLines := len(open.lines) > 1 || open.piece; {
-	case line.indent > open.indent && (open.awaitsValue() || spansLines):
+	case open.awaitsValue(), spansLines && line.indent > open.indent:
 		return true
 	case isJSON(line.text): // within a valid record, a whole value is always followed by , ] or }
-		afterItem := spansLines && !open.nested && bytes.HasSuffix(bytes.TrimRight(open.text, blank), []byte("},")) // of a list without indentation
-		return afterItem || s.moreOfARecordFollows()
+		return s.moreOfARecordFollows()
 	}
-	return line.text[0] != '{' || open.awaitsValue()
+	return line.text[0] != '{'
 }
 
 // moreOfARecordFollows waits for the next line, and reports whether it begins as no value can.

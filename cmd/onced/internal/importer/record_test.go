@@ -66,13 +66,23 @@ func TestTheEncodingMakesNoDifference(t *testing.T) {
 		"\r\n" + a + "\r\n \r\n\ufeff" + b:      "line 2: documents " + a + "|line 4: documents " + b,
 		"[\r\n" + a + "\r\n,\r\n" + b + "]\r\n": "line 2, item 1: documents " + a + "|line 4, item 2: documents " + b,
 	} {
-		for _, text := range []string{text, "\ufeff" + text} {
-			little, _ := unicode.UTF16(unicode.LittleEndian, unicode.IgnoreBOM).NewEncoder().String(text)
-			big, _ := unicode.UTF16(unicode.BigEndian, unicode.IgnoreBOM).NewEncoder().String(text)
-			for _, saved := range []string{text, little, big} {
-				if got := strings.Join(read(iotest.OneByteReader(strings.NewReader(saved)), Auto), "|"); got != want {
-					t.Errorf("%q\ngot  %s\nwant %s", saved, got, want)
-				}
+		little, _ := unicode.UTF16(unicode.LittleEndian, unicode.UseBOM).NewEncoder().String(text)
+		big, _ := unicode.UTF16(unicode.BigEndian, unicode.UseBOM).NewEncoder().String(text)
+		for _, saved := range []string{text, "\ufeff" + text, little, big} {
+			if got := strings.Join(read(iotest.OneByteReader(strings.NewReader(saved)), Auto), "|"); got != want {
+				t.Errorf("%q\ngot  %s\nwant %s", saved, got, want)
+			}
+		}
+	}
+}
+
+func TestUTF16WithoutAMarkGivesNoRecord(t *testing.T) {
+	for _, order := range []unicode.Endianness{unicode.LittleEndian, unicode.BigEndian} {
+		for _, text := range []string{"{}", "{}\r\n{}\r\n", "{\n \"a\": 1\n}", "[{},{}]", "[\n{},\n{}\n]", "\n{}"} {
+			saved, _ := unicode.UTF16(order, unicode.IgnoreBOM).NewEncoder().String(text)
+			keys, _, _ := keysOf(strings.NewReader(saved))
+			if said := read(strings.NewReader(saved), Auto); keys != nil || len(said) == 0 || !strings.Contains(said[0], "UTF-8") {
+				t.Errorf("%q gives %q", saved, said)
 			}
 		}
 	}
@@ -116,13 +126,13 @@ func TestFormatsAndBadInput(t *testing.T) {
 		{Bodies, `{"idempotencyKey":"k","fingerprint":7,"data":3}`, "a string as fingerprint|"},
 		{Documents, stated, `documents {"idempotencyKey"|`},
 
-		{"", `{"id":` + "\n" + line, "line 1: the record is not valid JSON|line 2: export 1|"},
+		{"", `{"id":` + "\n" + line + line, "line 1: the record is not valid JSON|broken record|line 3: export 1|"},
 		{"", `a","data":1}` + "\n" + line, "line 1: the record is not valid JSON|line 2: export 1|"},
 		{"", "{}{}\n{\"a\":\"\xe9\"}\n\"{}\"\n{}", "not valid JSON|as UTF-8|not a JSON object|line 4: documents|"},
 		{"", "{}\n" + strings.Repeat("x", maxRecord+1<<17) + "\n{}", "documents|16 MiB|line 3: documents|"},
-		{"", "email,name\na@example.com,Ann\n", "Convert CSV|"},
-		{"", "\"email\";\"name\"\r\n", "Convert CSV|"},
-		{"", "{\"users\": [\n{}\n]}", "end: nothing was imported: the input is one object|"},
+		{"", "email,name\na@example.com,Ann\n", "For CSV|"},
+		{"", "\"email\";\"name\"\r\n", "For CSV|"},
+		{"", "{\"users\": [\n{}\n]}", "end: nothing was imported: the first object|"},
 		{"", `[{"a":1,"a":2},null,{"a":NaN},{}]`, "twice|not a JSON object|not valid JSON|item 4: documents|"},
 		{"", "[{},\n\"tags\":1,{}]", "documents|end: the array cannot be read from line 2, item 2|"},
 		{"", "[{},", "documents|closing bracket|"},
@@ -140,14 +150,16 @@ func TestFormatsAndBadInput(t *testing.T) {
 		{"", "{\n\"values\": [[\"Ann\", 1]]}", "seems to wrap|"},
 		{"", "{\n" + `"users": {"u1": {"age": 3}, "u2": {"age": 4}}, "v": 1}`, "seems to wrap|"},
 		{"", "{\n" + `"name": "Ann", "tags": ["a"], "home": {"city": "a"}, "work": {"city": "b"}}`, "documents|"},
-		{"", "{\n" + `"home": {"city": "a"}, "car": {"seats": 4}}`, "documents|"},
+		{"", "{\n" + `"home": {"city": "a"}, "car": {"seats": 4}}`, "seems to wrap|"},
 		{Documents, "{\"users\": [\n{}\n]}", `documents {"users"|`},
 
 		// A later record spans lines, or a line is truncated.
 		{"", "{}\n{\"a\":[\n{}\n\n]}\n{}", `documents|line 2: documents {"a"|line 6: documents|`},
-		{"", "{}\n{\"a\":[\n{}\n{}", "documents|ends too early|line 3: documents|line 4: documents|"},
+		{"", "{}\n{\"a\":[\n{}\n{}", "documents|ends too early|broken record|line 4: documents|"},
+		{"", "{}\n{\"a\":\n{}", "documents|ends too early|broken record|"},
+		{"", "{\"a\":1},\n{}\n{}", "not valid JSON|broken record|line 3: documents|"},
 		{"", "{}\n{\"a\":\"x\n  {}\n{\"a\":1\n{\n}", "documents|not valid JSON|line 3: documents|not valid JSON|line 5: documents|"},
-		{"", " {\"a\":[\n {}\n {}", "ends too early|documents|documents|"},
+		{"", " {\"a\":[\n {}\n {}", "ends too early|broken record|documents|"},
 		{"", "{}\n{\"a\":NaN,\"b\":[\n{}\n]}\n{}", "documents|not valid JSON|broken record|broken record|line 5: documents|"},
 		{"", "{}\n{\"a\":[\n {}\n {}\n{}", "documents|not valid JSON|broken record|broken record|line 5: documents|"},
 		{"", "{}\n{\"a\":[\n{},\n{}", "documents|not valid JSON|broken record|broken record|"},
@@ -155,13 +167,13 @@ func TestFormatsAndBadInput(t *testing.T) {
 		{"", "{}\n{\"a\":[\"" + strings.Repeat("x", maxRecord) + "\",\n{}\n]}\n{}", "documents|16 MiB|broken record|broken record|line 5: documents|"},
 
 		// Other tools.
-		{"", " row_to_json \n-------------\n {}\n(1 row)\n", "psql -At|"},
-		{"", "\x1e{}\n\x1e{}\n", "--seq|"},
-		{"", "{}\r{}\r", "(CR)|"},
-		{"", "// users\n/* of\ntoday */ [\n{},\n{}\n]", "no comments|"},
+		{"", " row_to_json \n-------------\n {}\n(1 row)\n", "psql|"},
+		{"", "\x1e{}\n\x1e{}\n", "neither JSON|"},
+		{"", "{}\r{}\r", "not valid JSON|"},
+		{"", "// users\n/* of\ntoday */ [\n{},\n{}\n]", "not valid JSON|not valid JSON|not valid JSON|broken record|broken record|broken record|"},
 		{"", "# users\n{}", "not valid JSON|documents|"},
-		{"", "Tel. no\n1\n", "--no-auto-unflatten|"},
-		{"", "\x28\xb5\x2f\xfd\n{}\n", "unpack it first|"},
+		{"", "Tel. no\n1\n", "neither JSON|"},
+		{"", "\x28\xb5\x2f\xfd\n{}\n", "Unpack an archive|"},
 	} {
 		got, want := read(strings.NewReader(c.input), cmp.Or(c.format, Auto)), strings.Split(c.want, "|")
 		ok := len(got) == len(want)-1

@@ -80,8 +80,7 @@ func indented(record, indent string) string {
 func TestEachLayoutAndEncodingGivesTheSameKeys(t *testing.T) {
 	encodings := []encoding.Encoding{
 		unicode.UTF8, unicode.UTF8BOM,
-		unicode.UTF16(unicode.LittleEndian, unicode.UseBOM), unicode.UTF16(unicode.LittleEndian, unicode.IgnoreBOM),
-		unicode.UTF16(unicode.BigEndian, unicode.UseBOM), unicode.UTF16(unicode.BigEndian, unicode.IgnoreBOM),
+		unicode.UTF16(unicode.LittleEndian, unicode.UseBOM), unicode.UTF16(unicode.BigEndian, unicode.UseBOM),
 	}
 	rapid.Check(t, func(t *rapid.T) {
 		flat, want := drawRecords(t)
@@ -106,20 +105,25 @@ func TestEachLayoutAndEncodingGivesTheSameKeys(t *testing.T) {
 	})
 }
 
+// A record that ends where a value may follow takes the next line with it, which could be that value.
 func TestATruncatedRecordStoresNoPieceAndStopsNoOther(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		records, keys := drawRecords(t)
 		i := rapid.IntRange(0, len(records)-1).Draw(t, "record")
-		whole, want := records[i], slices.Delete(keys, i, i+1)
+		whole := records[i]
 		if i > 0 && rapid.Bool().Draw(t, "spans lines") {
-			whole = indented(whole, " ")
+			whole = indented(whole, rapid.SampledFrom([]string{"", " "}).Draw(t, "indent"))
 		}
 		for length := 1; length < len(whole); length++ {
 			if !strings.Contains(`{}[],:\`, whole[length-1:length]) && length%8 > 0 {
 				continue // the other places are much alike
 			}
 			records[i] = whole[:length]
-			text := strings.Join(records, "\n")
+			next := i + 1
+			if left := strings.TrimRight(records[i], " \n"); strings.ContainsAny(left[len(left)-1:], "[,:") {
+				next = min(i+2, len(keys))
+			}
+			text, want := strings.Join(records, "\n"), slices.Concat(keys[:i], keys[next:])
 			if got, failed, err := keysOf(strings.NewReader(text)); err != nil || failed == 0 || !slices.Equal(got, want) {
 				t.Fatalf("%s\ngot  %v, %d failed, %v\nwant %v", text, got, failed, err, want)
 			}
@@ -127,8 +131,8 @@ func TestATruncatedRecordStoresNoPieceAndStopsNoOther(t *testing.T) {
 	})
 }
 
-func TestADamagedArchiveIsNoSuccess(t *testing.T) {
-	for _, text := range []string{"{}\n{\"a\":1}\n", "[{},{}]", "{\n}\n{\n}", "{\x00}\x00", ""} {
+func TestADamagedArchiveGivesNoRecord(t *testing.T) {
+	for _, text := range []string{"{}\n{\"a\":1}\n", "[{},{}]", "{\n}\n{\n}", "\xff\xfe{\x00}\x00", ""} {
 		packed := gzipped(text)
 		wrongSum := []byte(packed)
 		wrongSum[len(packed)-8] ^= 1
@@ -137,20 +141,40 @@ func TestADamagedArchiveIsNoSuccess(t *testing.T) {
 			damaged = append(damaged, packed[:length])
 		}
 		for _, archive := range damaged {
-			if _, _, err := keysOf(pipe(archive)); err == nil || !strings.Contains(err.Error(), "gzip archive") {
-				t.Errorf("a pipe with %q ends with %v", archive, err)
-			}
-			if keys, _, err := keysOf(strings.NewReader(archive)); err == nil || keys != nil {
-				t.Errorf("a file with %q gives %v, %v", archive, keys, err)
+			for _, input := range []io.Reader{strings.NewReader(archive), pipe(archive)} {
+				if keys, _, err := keysOf(input); err == nil || !strings.Contains(err.Error(), "gzip archive") || keys != nil {
+					t.Errorf("%q in a %T gives %v, %v", archive, input, keys, err)
+				}
 			}
 		}
 	}
 }
 
+// zeros is a pipe that never ends.
+type zeros struct{}
+
+func (zeros) Read(b []byte) (int, error) {
+	clear(b)
+	return len(b), nil
+}
+
+func TestAPipedArchiveHasALimit(t *testing.T) {
+	if testing.Short() {
+		t.Skip("takes much memory")
+	}
+	if keys, _, err := keysOf(io.MultiReader(pipe(gzipped("{}\n")), zeros{})); err == nil || !strings.Contains(err.Error(), "over 256 MiB") || keys != nil {
+		t.Errorf("got %v, %v", keys, err)
+	}
+}
+
 func TestTheLimitOfARecordHoldsForWhatIsUnpacked(t *testing.T) {
-	input := strings.NewReader(gzipped("{\n \"a\": \"") + strings.Repeat(gzipped(strings.Repeat("x", 1<<20)), 100))
-	if _, _, err := keysOf(io.MultiReader(input)); err == nil || !strings.Contains(err.Error(), "16 MiB") || int64(input.Len()) < input.Size()/2 {
-		t.Errorf("got %v, with %d of %d bytes left", err, input.Len(), input.Size())
+	unpacked, err := unpack(strings.NewReader(gzipped("{\n \"a\": \"") + strings.Repeat(gzipped(strings.Repeat("x", 1<<20)), 100)))
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, _, err = keysOf(unpacked)
+	if left, _ := io.Copy(io.Discard, unpacked); err == nil || !strings.Contains(err.Error(), "16 MiB") || left < 50<<20 {
+		t.Errorf("got %v, with %d bytes left", err, left)
 	}
 }
 
