@@ -24,11 +24,11 @@ func wantsStep(t *testing.T, q querier, call, want string) {
 }
 
 func begin(operation string, fence int) string {
-	return fmt.Sprintf(`onced_begin('%s', '%d', 'charge', '{"a":1,"b":2}', '23 hours')`, operation, fence)
+	return fmt.Sprintf(`onced_begin('%s', '%d', 'charge', '{"a":1,"b":2}', '23 hours', NULL)`, operation, fence)
 }
 
 func ask(operation string, fence int) string {
-	return fmt.Sprintf(`onced_outcome('%s', '%d')`, operation, fence)
+	return fmt.Sprintf(`onced_outcome('%s', '%d', NULL)`, operation, fence)
 }
 
 const (
@@ -80,9 +80,9 @@ func TestAnAttemptThatComesAfterItsQuestionIsRefused(t *testing.T) {
 		{ask("op", 4), none}, {begin("op", 5), tooLate},
 		{ask("op", 9), none}, {begin("op", 9), tooLate},
 		{begin("op", 10), work}, {ask("op", 5), work}, {begin("op", 11), work},
-		{`onced_outcome('far', '18446744073709551614')`, none},
-		{`onced_begin('far', '18446744073709551614', 'charge', '1', NULL)`, tooLate},
-		{`onced_begin('far', '18446744073709551615', 'charge', '1', NULL)`, "work 1"},
+		{`onced_outcome('far', '18446744073709551614', NULL)`, none},
+		{`onced_begin('far', '18446744073709551614', 'charge', '1', NULL, NULL)`, tooLate},
+		{`onced_begin('far', '18446744073709551615', 'charge', '1', NULL, NULL)`, "work 1"},
 	} {
 		wantsStep(t, d, s[0], s[1])
 	}
@@ -96,16 +96,16 @@ func TestAnotherInputGets422(t *testing.T) {
 	t.Parallel()
 	d := newDatabase(t)
 	wantsStep(t, d, begin("op", 5), work)
-	wantsStep(t, d, `onced_begin('op', '6', 'charge', '{"b": 2, "a": 1}', '23 hours')`, work)
-	wantsStep(t, d, `onced_begin('op', '7', 'refund', '{"a":1,"b":2}', '23 hours')`, "422 ")
+	wantsStep(t, d, `onced_begin('op', '6', 'charge', '{"b": 2, "a": 1}', '23 hours', NULL)`, work)
+	wantsStep(t, d, `onced_begin('op', '7', 'refund', '{"a":1,"b":2}', '23 hours', NULL)`, "422 ")
 	d.finish("op")
-	wantsStep(t, d, `onced_begin('op', '8', 'charge', '{"a":1,"b":3}', '23 hours')`, "422 ")
+	wantsStep(t, d, `onced_begin('op', '8', 'charge', '{"a":1,"b":3}', '23 hours', NULL)`, "422 ")
 	wantsStep(t, d, ask("op", 8), `"Onced-Outcome": "422"`) // that 422 was lost
 	wantsStep(t, d, ask("op", 5), `"Onced-Outcome": "201"`)
 
-	wantsStep(t, d, `onced_begin('nul', '5', 'charge', '"\u0000"', '23 hours')`, `work "\u0000"`)
-	wantsStep(t, d, `onced_begin('nul', '6', 'charge', '"\u0000"', '23 hours')`, `work "\u0000"`)
-	wantsStep(t, d, `onced_begin('nul', '7', 'charge', '"\u0000x"', '23 hours')`, "422 ")
+	wantsStep(t, d, `onced_begin('nul', '5', 'charge', '"\u0000"', '23 hours', NULL)`, `work "\u0000"`)
+	wantsStep(t, d, `onced_begin('nul', '6', 'charge', '"\u0000"', '23 hours', NULL)`, `work "\u0000"`)
+	wantsStep(t, d, `onced_begin('nul', '7', 'charge', '"\u0000x"', '23 hours', NULL)`, "422 ")
 }
 
 func TestARetryHasTheSameFingerprintOrAnEqualInput(t *testing.T) {
@@ -138,8 +138,8 @@ func TestARetryHasTheSameFingerprintOrAnEqualInput(t *testing.T) {
 			{request(10, "charge", "4500", "'dd'"), "422 "}, {check(10, "'dd'"), `"Onced-Outcome": "422"`}, {check(11, "'dd'"), none},
 			{request(12, "refund", "4200", "'aa'"), "422 "}, {check(12, "'aa'"), `"Onced-Outcome": "422"`},
 			{check(13, "NULL"), outcome}, {check(13, "''"), outcome}, {check(13, "'none'"), outcome}, {ask("op", 13), outcome},
-			// An instance of 0.4.0 passes no fingerprint.
-			{`onced_begin('op', '14', 'charge', '4200', '23 hours')`, response}, {check(14, "'ee'"), outcome}, {check(15, "'ee'"), outcome},
+			// A request may lack a fingerprint.
+			{`onced_begin('op', '14', 'charge', '4200', '23 hours', NULL)`, response}, {check(14, "'ee'"), outcome}, {check(15, "'ee'"), outcome},
 			{request(16, "charge", "4500", "NULL"), "422 "},
 		} {
 			wantsStep(t, d, s[0], s[1])
@@ -225,16 +225,16 @@ func TestMistakesAreRefusedAndLeaveTheRowBegun(t *testing.T) {
 	wantsStep(t, d, begin("op", 5), work)
 	wantsStep(t, d, ask("refused", 5), none)
 	for call, want := range map[string]string{
-		`onced_finish('op')`:                            "call onced_finish and onced_answer in one transaction",
-		`onced_answer('op', 201, NULL, NULL)`:           "is not yours to answer",
-		`onced_finish('missing')`:                       "is not begun",
-		`onced_finish('refused')`:                       "is not begun",
-		`onced_begin('new', 'x', 'charge', '1', NULL)`:  "400 ",
-		`onced_begin('new', NULL, 'charge', '1', NULL)`: "400 ",
-		`onced_begin('new', '1', NULL, '1', NULL)`:      "needs a kind",
-		`onced_begin('new', '1', 'charge', '{', NULL)`:  "invalid input syntax for type json",
-		`onced_outcome(NULL, '1')`:                      "400 ",
-		`onced_outcome('new', '-1')`:                    "400 ",
+		`onced_finish('op')`:                                  "call onced_finish and onced_answer in one transaction",
+		`onced_answer('op', 201, NULL, NULL)`:                 "is not yours to answer",
+		`onced_finish('missing')`:                             "is not begun",
+		`onced_finish('refused')`:                             "is not begun",
+		`onced_begin('new', 'x', 'charge', '1', NULL, NULL)`:  "400 ",
+		`onced_begin('new', NULL, 'charge', '1', NULL, NULL)`: "400 ",
+		`onced_begin('new', '1', NULL, '1', NULL, NULL)`:      "needs a kind",
+		`onced_begin('new', '1', 'charge', '{', NULL, NULL)`:  "invalid input syntax for type json",
+		`onced_outcome(NULL, '1', NULL)`:                      "400 ",
+		`onced_outcome('new', '-1', NULL)`:                    "400 ",
 	} {
 		wantsStep(t, d, call, want)
 	}
@@ -402,4 +402,19 @@ func TestAnOperatorEndsARowThatStaysBegun(t *testing.T) {
 		t.Errorf("the second time: %v", err)
 	}
 	d.wants("1", "SELECT count(*) FROM bookings")
+}
+
+// They ignore the fingerprint, so a service that still calls them must fail.
+func TestTheFunctionsOf040AreDroppedInTheirSchemaOnly(t *testing.T) {
+	t.Parallel()
+	upgraded, other := newSchema(t), newSchema(t)
+	upgraded.exec(read(t, released040+"ledger.sql"))
+	other.exec(read(t, released040+"ledger.sql"))
+	upgraded.exec("SET LOCAL search_path = " + upgraded.schema + ", " + other.schema + ";" + client.LedgerSQL + client.LedgerSQL)
+	for _, call := range []string{`onced_begin('op', '5', 'charge', '1', NULL)`, `onced_outcome('op', '6')`} {
+		if _, err := upgraded.Exec("SELECT " + call); err == nil || !strings.Contains(err.Error(), "does not exist") {
+			t.Errorf("%s after the upgrade: %v", call, err)
+		}
+		other.exec("SELECT " + call)
+	}
 }

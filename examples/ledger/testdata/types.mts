@@ -33,6 +33,6 @@ new Ledger(pool).add("charge", {
   },
 });
 
-// As programs for release 0.4.0 name the types.
+// A program may name the types.
 const work: Work<{ amount: number }, string> = { charge: () => "ch_1", book: (_tx: pg.PoolClient) => ({ status: 201 }) };
 export const ledger: Ledger = new Ledger(pool, work).add("refund", work);
