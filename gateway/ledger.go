@@ -101,6 +101,9 @@ func (r *run) watchLedger(res *http.Response) {
 		watch.sawMark.Store(true)
 		r.noteUnprotected(r.exchange, rt.defaultRoute)
 	}
+	if rt.Settles() && res.Header.Get(rules.LedgerHeader) == "1" {
+		r.noteUnprotected(r.exchange, rt.markWithoutStatus)
+	}
 	if !rt.Settles() || !marked && res.StatusCode/100 != 2 { // only a request that has reached the handler shows a Host that the service accepts
 		return
 	}

@@ -334,7 +334,7 @@ func (r *trial) judgeRetry(o *order, gateway int, a *reply) {
 // payToTheEnd has a customer of the guide's shop go on, now that nothing fails any more. Those who have given up
 // stay away. Twins with a long key are refused, as either may be the other with a renewed token.
 func (r *trial) payToTheEnd(o *order) {
-	if !r.byGuide || o.gaveUp || o.path == "/payouts" || o.hasTwin && len(o.firstKey) >= 20 || r.t.Failed() || o.fault == rejectsAfter && r.kind.oldMark {
+	if !r.byGuide || o.gaveUp || o.path == "/payouts" || o.hasTwin && len(o.firstKey) >= 20 || r.t.Failed() {
 		return
 	}
 	if o.cancelled {

@@ -258,9 +258,6 @@ var exceptions = []struct {
 	{"Without `caller-url`, or if `namespace` lacks `caller`, never respond with 401 or 403 after you have called the ledger.", func(_ *scenario, o *order, _ harm) bool {
 		return (o.fault == expiresAfter || o.fault == forbidsAfter) && !o.firstRoute().Scope.Has(config.CallerNamespace)
 	}},
-	{"If your handler turns the ledger's 201 into a 400 and keeps the mark, the gateway records the 400, although the card was charged.", func(s *scenario, o *order, _ harm) bool {
-		return o.fault == rejectsAfter && s.kind.oldMark
-	}},
 	{"If you add a header to `settle-repeat`, keys that are already blocked may lack its value, so their outcome checks stop.", func(s *scenario, o *order, h harm) bool {
 		return h == notBooked && slices.ContainsFunc(s.configs[1].resolved.needed, func(name string) bool { return !slices.Contains(o.firstRoute().repeated, name) })
 	}},

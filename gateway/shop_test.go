@@ -42,7 +42,7 @@ type shopKind struct {
 	loginRedirect   bool   // an ended login gets a 302, not a 401
 	redirectsBuyers bool   // a handler without a ledger answers a purchase with 303
 	checksCart      bool   // the handler refuses a key that it has charged, before it calls the ledger
-	oldMark         bool   // the mark is 1, as in release 0.5.0, and not the status
+	oldMark         bool   // the mark is 1, which names no status, and so never counts
 	ordersPerUser   bool   // two users may have an order of one name: it is known as ann/order1
 }
 

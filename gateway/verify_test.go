@@ -10,6 +10,7 @@ import (
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/engine"
+	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
 )
@@ -22,14 +23,15 @@ func TestAChangedResponseOfTheLedgerIsVerified(t *testing.T) {
 		virtual.Run(t, name, func(t *testing.T) {
 			p := startPayments(t, shopKind{ledger: "marked", oldMark: oldMark}, settledPayment)
 			for i, f := range []fault{errorPage500, expiresAfter, forbidsAfter, cutShort, rejectsAfter} {
-				if f == rejectsAfter && oldMark {
-					continue
-				}
 				order := fmt.Sprint("order", i)
 				p.fail(order, f)
 				p.send(0, buying("/charges", order, ann1...)).wants(201).first().wantsBody("order " + order).wantsHeader("Onced-Ledger")
 				p.send(0, post("/.well-known/onced/cancel", order+uuid, `{"path":"/charges"}`, ann2...)).wantsProblem(409, "completed")
 				p.wantsCharges(order, 1, 1)
+			}
+			if oldMark {
+				eventually.True(t, "the advice", func() bool { return strings.Contains(p.log.String(), rules.MarkNamesNoStatus) })
+				return
 			}
 			p.fail("form", confirms)
 			p.send(0, buying("/charges", "form", ann1...)).wants(303).first().wantsHeader("Onced-Ledger")

@@ -2,6 +2,7 @@ package main
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"net/http"
 	"net/http/httptest"
@@ -63,6 +64,26 @@ func (row *askableRow) work(ctx context.Context, n int) {
 	}
 }
 
+// markingWriter marks a response with its status, unless it has a mark.
+type markingWriter struct {
+	http.ResponseWriter
+	sent bool
+}
+
+func (w *markingWriter) WriteHeader(status int) {
+	if w.sent {
+		return
+	}
+	w.sent = true
+	w.Header().Set("Onced-Ledger", cmp.Or(w.Header().Get("Onced-Ledger"), strconv.Itoa(status)))
+	w.ResponseWriter.WriteHeader(status)
+}
+
+func (w *markingWriter) Write(b []byte) (int, error) {
+	w.WriteHeader(http.StatusOK)
+	return w.ResponseWriter.Write(b)
+}
+
 // ServeHTTP does the work of /charges, and answers questions at /charges/outcome.
 func (s *askable) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	s.mu.Lock()
@@ -72,7 +93,12 @@ func (s *askable) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		panic(http.ErrAbortHandler)
 	}
 	if fingerprint := r.Header.Get("Onced-Fingerprint"); slices.Contains(s.marks, r.URL.Path) && fingerprint != "" && (fingerprint != "none" || s.fault != "no probe") {
-		w.Header().Set("Onced-Ledger", "1")
+		marking := &markingWriter{ResponseWriter: w}
+		defer marking.WriteHeader(http.StatusOK) // if nothing was written
+		w = marking
+		if s.fault == "mark 1" {
+			w.Header().Set("Onced-Ledger", "1")
+		}
 	}
 	if r.URL.Path == "/charges/outcome" {
 		s.outcome(w, r, row, fence)
@@ -222,6 +248,7 @@ func TestSettleCheckSaysWhetherTheServiceMarks(t *testing.T) {
 		for want, service := range map[string]*askable{
 			"note: the service does not mark":                     {fault: "fast"},
 			"ok: the service marks":                               {marks: both},
+			"Onced-Ledger: 1 names no status":                     {marks: both, fault: "mark 1"},
 			"but the outcome check has not":                       {marks: both[:1]},
 			"but the response to POST /charges has not":           {marks: both[1:]},
 			`got Onced-Outcome "201", and not none`:               {marks: both, fault: "any fingerprint"},

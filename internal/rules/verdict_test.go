@@ -19,13 +19,13 @@ var (
 
 // countsWith has, for each mark, the statuses with which it counts. 503 also needs Retry-After.
 var countsWith = map[string][]int{
-	"1":    slices.Concat(storable, []int{408, 503}),
 	"200":  slices.Concat(successes, formRedirects),
 	"303":  {303},
 	"400":  slices.Concat(successes, formRedirects, finalRefusals),
 	"408":  allStatuses,
 	"503":  {503},
-	"429":  nil, // no ledger sends these three
+	"429":  nil, // no ledger sends these four
+	"1":    nil,
 	"500":  nil,
 	"true": nil,
 }
@@ -182,26 +182,23 @@ func TestABegunPaymentIsNeverRecordedAsAnError(t *testing.T) {
 		if !response.Settles || response.Looped || response.Header.Get(OutcomeHeader) != "" || !slices.Contains([]string{"", "1", "200", "408"}, mark) {
 			continue
 		}
-		// The manual states these two limits.
+		// The manual states this limit.
 		strangers := mark == "" && (response.Status == 401 || response.Status == 403) && !response.Identified && !response.MayHaveRun
-		oldMark := mark == "1" && slices.Contains(countsWith[mark], response.Status)
 		everyEnd(t, response, func(f Facts, got Verdict) {
 			truthful := (f.Probe == NotProbed || f.Probe == ProbeMarked) && (f.Check == NotChecked || f.Check == CheckDone || f.Check == CheckPending)
 			harmless := got == Block || got == RecordLedgers || got == Record && f.Status < 400 && mark != "408"
-			if truthful && !harmless && !strangers && !oldMark {
+			if truthful && !harmless && !strangers {
 				t.Fatalf("verdict %d: %+v", got, f)
 			}
 		})
 	}
 }
 
-func TestTheOldMarkCountsWithWhatALedgerCanSend(t *testing.T) {
+func TestAMarkCountsWithItsStatusIfALedgerCanSendThat(t *testing.T) {
 	for status := 100; status < 600; status++ {
 		want := status >= 200 && status < 500 && !slices.Contains([]int{307, 308, 401, 421, 425, 429}, status)
-		for _, mark := range []string{"1", fmt.Sprint(status)} {
-			if got := markCounts(mark, status, nil); got != want {
-				t.Errorf("the mark %s counts with %d: %v", mark, status, got)
-			}
+		if got := markCounts(fmt.Sprint(status), status, nil); got != want {
+			t.Errorf("the mark counts with %d: %v", status, got)
 		}
 	}
 }

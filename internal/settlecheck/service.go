@@ -62,6 +62,9 @@ func (t *check) send(ctx context.Context, method string, at *url.URL, what Reque
 	if err != nil {
 		return nil, fmt.Errorf("%s (%s %s): %w", t.step, method, at.Path, t.Explain(ctx, at.Host, err))
 	}
+	if res.Header.Get(rules.LedgerHeader) == "1" {
+		return nil, fmt.Errorf("%s (%s %s): %s", t.step, method, at.Path, rules.MarkNamesNoStatus)
+	}
 	outcome := strings.Join(res.Header.Values("Onced-Outcome"), ", ")
 	_, marked := res.Header[rules.LedgerHeader]
 	return &serviceAnswer{res.StatusCode, res.Header, answer, outcome, marked, time.Now(), time.Since(sent)}, nil
