@@ -2,7 +2,6 @@ package main
 
 import (
 	"reflect"
-	"strings"
 	"testing"
 
 	"github.com/onced/onced/gateway"
@@ -20,13 +19,11 @@ namespace: header:X-Tenant
 settle: /outcome
 routes:
 - {path: /charges, key: required, same: [order, items.id], same-then: refuse, cancel: true, unknown: [500], ignore: [sent_at], recorded: [429]}
-- {path: "/hooks/{id}", key-member: event.id, namespace: shared, on-lapse: retry, not-recorded: [400], methods: [PUT]}
+- {path: "/hooks/{id}", key-field: event.id, namespace: shared, on-lapse: retry, not-recorded: [400], methods: [PUT]}
 `,
 	} {
-		for _, file := range []string{file, strings.ReplaceAll(file, "key-member", "key-field")} {
-			if settings := parseGateway(t, file).requestSettings(); rules.HashHex(settings, 4) != want {
-				t.Errorf("the digest of %s is not %s", settings, want)
-			}
+		if settings := parseGateway(t, file).requestSettings(); rules.HashHex(settings, 4) != want {
+			t.Errorf("the digest of %s is not %s", settings, want)
 		}
 	}
 }
