@@ -40,6 +40,7 @@ func TestTheChartRefusesValuesThatCannotWork(t *testing.T) {
 	needPrograms(t, "helm")
 	dir := workDir(t)
 	for values, reason := range map[string]string{
+		"gateway.service=a,gateway.container.image=a,gateway.serviceAccountName=a": "rename it to serviceAccount.name",
 		"replica=5":                        "replica",
 		"bootstrap=true":                   "bootstrap",
 		"bootstrap=9999999999":             "in the future",
@@ -91,28 +92,22 @@ func TestTheChartKeepsOffAndReportsABackupAfterItsUpload(t *testing.T) {
 	}
 }
 
-func TestAContainerCanMountTheConfigurationByEitherName(t *testing.T) {
-	t.Parallel()
-	needPrograms(t, "helm")
-	dir := workDir(t)
-	for values, want := range map[string]int{
-		"gateway.container.volumeMounts[0].name=onced-config":                          1,
-		"gateway.container.volumeMounts[0].name=config":                                2,
-		"gateway.container.volumeMounts[0].name=config,gateway.volumes[0].name=config": 1,
-	} {
-		out, err := shell(t, dir, dir+"/none", "helm template onced deploy/helm/onced --kube-version 1.29.0 "+
-			"--set gateway.service=a,gateway.container.image=a,gateway.config.ttl=48h --set '"+values+"'")
-		if err != nil || strings.Count(out, "config, downwardAPI") != want || strings.Contains(out, "{name: config, downwardAPI") != (want == 2) {
-			t.Errorf("with %s, want %d volumes of the configuration: %v: %s", values, want, err, out)
-		}
-	}
-}
-
 // docs/kubernetes.md runs its commands in the source directory.
 func TestGitIgnoresTheSecretsThatTheManualWrites(t *testing.T) {
 	for _, file := range []string{"onced.pem", "token", "token.new", "before.backup", "before.new"} {
 		if !strings.Contains(read(t, "../../.gitignore"), "\n/"+file+"\n") {
 			t.Errorf(".gitignore lacks /%s", file)
 		}
+	}
+}
+
+func TestAContainerCanMountTheConfiguration(t *testing.T) {
+	t.Parallel()
+	needPrograms(t, "helm")
+	dir := workDir(t)
+	out, err := shell(t, dir, dir+"/none", "helm template onced deploy/helm/onced --kube-version 1.29.0 "+
+		"--set 'gateway.service=a,gateway.container.image=a,gateway.config.ttl=48h,gateway.container.volumeMounts[0].name=onced-config'")
+	if err != nil || strings.Count(out, "{name: onced-config, downwardAPI") != 1 {
+		t.Errorf("want one volume of the configuration: %v: %s", err, out)
 	}
 }
