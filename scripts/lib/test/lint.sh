@@ -77,7 +77,7 @@ check_vulnerabilities() {
   done
 }
 
-# Programs that use package client of the last release must still compile.
+# Programs that use package client of the last release must still compile, unless they use a name that it calls deprecated.
 check_api() {
   local apidiff release dir=$results/last-release broken
   release=$(grep -oE '[0-9a-f]{40}' internal/tests/released/table.go | tail -n 1)
@@ -88,7 +88,7 @@ check_api() {
   apidiff=$(tool apidiff golang.org/x/exp/cmd/apidiff $apidiff_version) || return 1
   mkdir "$dir" && git archive "$release" | tar -x -C "$dir" && (cd "$dir" && "$apidiff" -w "$dir.api" ./client) || return 1
   broken=$("$apidiff" -incompatible "$dir.api" ./client) || return 1
-  if grep -vxE -e '' <<<"$broken"; then
+  if grep -vxE -e '' -e '- (Config.AttemptTimeout|Config.MaxAnswer|MiddlewareConfig.TimeLimit|Slug|\(\*Error\).Slug): removed' <<<"$broken"; then
     echo "these changes break programs that use the release $release"
     return 1
   fi
