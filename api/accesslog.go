@@ -45,6 +45,8 @@ func (x *exchange) outcome() string {
 		return x.problem.Slug
 	case x.status == statusHungUp:
 		return "disconnected"
+	case x.decided.GetCode() == fsm.Code_CREATED && x.status == http.StatusConflict: // this error is recorded like a success
+		return "duplicate-resource"
 	}
 	switch x.decided.GetCode() {
 	case fsm.Code_CREATED, fsm.Code_GRANTED:
