@@ -5,6 +5,8 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"os"
+	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -13,6 +15,7 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/internal/tests/process"
@@ -185,6 +188,72 @@ func TestALoadBalancerRepeatsOnlySafeCallsOfTheAPI(t *testing.T) {
 			}
 		}
 	})
+}
+
+// The stand-in for the nodes is ready, but hangs at the first try of each call. The short timeouts are cut to
+// 0.2 s here, and those for calls that may wait to 0.3 s. A call with any other timeout outlasts the client's.
+func TestALoadBalancerTakesASafeCallPastAHungNode(t *testing.T) {
+	t.Parallel()
+	for name, balance := range map[string]func(t *testing.T, listen, node string){
+		"HAProxy": func(t *testing.T, listen, node string) {
+			startHAProxyForNode(t, listen, node, "server 12s", "server 200ms", "server 45s", "server 300ms", "timeout server 120s", "timeout server 1h")
+		},
+		"nginx": func(t *testing.T, listen, node string) {
+			installed(t, "nginx", "nginx-light")
+			file := nodesConf(t, listen, []string{node, node, node}, "proxy_read_timeout 4s", "proxy_read_timeout 200ms", "proxy_read_timeout 45s", "proxy_read_timeout 300ms")
+			startServer(t, nginxWith(t, file), &process.Log{}, listen)
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			var tried sync.Map
+			node := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+				_, _ = io.Copy(io.Discard, r.Body)
+				if _, again := tried.LoadOrStore(r.Method+r.RequestURI+r.Header.Get("Prefer"), true); !again && r.URL.Path != "/readyz" && r.URL.Path != "/livez" {
+					<-r.Context().Done()
+				}
+			}))
+			t.Cleanup(node.Close)
+			c := plainClient{addr: freeAddr(t)}
+			balance(t, c.addr, node.Listener.Addr().String())
+			for _, call := range []string{
+				"POST /create", "POST /create?namespace=a", "GET /resources", "GET /resources/1", "DELETE /resources/1", "GET /v1/keys/k",
+				"POST /v1/keys/a%2Fb/claim", "POST /v1/keys/k/renew", "POST /v1/keys/k/complete", "POST /v1/keys/k/cancel",
+			} {
+				c.expect(t, 200, call, "")
+			}
+			c.expect(t, 200, "POST /v1/keys/k/claim", "{}", "Prefer", "wait=1")
+		})
+	}
+}
+
+// Each call takes 1 s, and the timeout for ordinary calls is 0.2 s here.
+func TestHAProxyLetsSlowCallsFinish(t *testing.T) {
+	t.Parallel()
+	node := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
+		if r.URL.Path != "/readyz" && r.URL.Path != "/livez" {
+			time.Sleep(time.Second)
+		}
+	}))
+	t.Cleanup(node.Close)
+	c := plainClient{addr: freeAddr(t)}
+	startHAProxyForNode(t, c.addr, node.Listener.Addr().String(), "server 12s", "server 200ms")
+	var all sync.WaitGroup
+	for _, call := range []string{"GET /v1/backup", "GET /v1/cluster/state", "GET /v1/keys?state=unknown", "POST /v1/cluster/nodes", "DELETE /v1/keys/k"} {
+		all.Go(func() { c.expect(t, 200, call, "") })
+	}
+	c.expect(t, 200, "POST /v1/keys/k/claim", "{}", "Prefer", "wait=1")
+	all.Wait()
+}
+
+// startHAProxyForNode runs an edited haproxy.cfg, in which all three nodes have the same address.
+func startHAProxyForNode(t *testing.T, listen, node string, edits ...string) {
+	t.Helper()
+	command := exec.Command(haproxy(t), "-db", "-f", writeFile(t, edited(t, haproxyConfig, edits...)))
+	command.Env = append(os.Environ(), "ONCED_GATEWAY_BIND=off", "ONCED_API_BIND="+listen)
+	for _, n := range []string{"N1", "N2", "N3"} {
+		command.Env = append(command.Env, "ONCED_"+n+"_API_PORT="+portOf(t, node), "ONCED_"+n+"_GATEWAY_PORT="+portOf(t, node))
+	}
+	startServer(t, command, &process.Log{}, listen)
 }
 
 func TestALoadBalancerTakesAnyCallPastNodesThatRefuseConnections(t *testing.T) {
