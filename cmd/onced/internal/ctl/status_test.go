@@ -70,6 +70,25 @@ func TestStatusShowsTheSettingsThatTheNodeReports(t *testing.T) {
 	}
 }
 
+func TestStatusCountsWhatAReadyNodeHasStored(t *testing.T) {
+	for _, tc := range []struct {
+		records cluster.Records
+		ready   bool
+		want    string
+	}{
+		{cluster.Records{Claimed: 1, Completed: 4, Unknown: 2, Resources: 3}, true, "Stored: 3 resources, 7 keys.\n"},
+		{cluster.Records{Completed: 1, Resources: 1}, true, "Stored: 1 resource, 1 key.\n"},
+		{cluster.Records{}, true, "Stored: 0 resources, 0 keys.\n"},
+		{cluster.Records{}, false, ""},
+	} {
+		var out strings.Builder
+		err := printStatus(&out, cluster.ClusterStatus{Node: "n2", Records: tc.records, Nodes: []cluster.NodeStatus{{ID: "n1", Healthy: true}, {ID: "n2", Healthy: tc.ready}}})
+		if belowTable := strings.SplitAfterN(out.String(), "\n", 4)[3]; err != nil || belowTable != tc.want {
+			t.Errorf("below the table is %q, want %q (%v)", belowTable, tc.want, err)
+		}
+	}
+}
+
 func TestANodeWithoutALeaderOrAQuorumSpeaksOnlyOfItself(t *testing.T) {
 	for _, tc := range []struct{ leader, claimed, silent, want string }{
 		{"", "n2", "", "n1 has no leader, but n2 claims to lead: if this lasts, check that the other nodes can connect to the Raft port of n1, n1:7001"},
