@@ -79,6 +79,7 @@ type admin struct {
 	peers      *peer.Transport
 	links      *rpc.Links
 	failover   *failover
+	committer  *committer
 	membership *membership
 	transfers  *transfers
 }
@@ -173,6 +174,9 @@ func (a adminAnswer) err() error {
 func (a *admin) runOnLeader(ctx context.Context, req adminRequest) error {
 	ctx, cancel := context.WithTimeout(ctx, adminTimeout)
 	defer cancel()
+	if err := a.committer.awaitFormed(ctx); err != nil {
+		return err
+	}
 	maybeDone := false // a leader was lost while it had req
 	for tries := 0; ; tries++ {
 		leader, changed := a.raft.leader.get() // changed is closed when the leader changes

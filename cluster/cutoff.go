@@ -49,6 +49,13 @@ func WithoutFailover(ctx context.Context) context.Context {
 // GaveUp reports whether a call has ended early because the node is cut off.
 func (f *Failover) GaveUp() bool { return f.gaveUp.Load() }
 
+// sendElsewhere tells a caller that knows other nodes to ask one of them.
+func sendElsewhere(ctx context.Context) {
+	if f, ok := ctx.Value(failoverKey{}).(*Failover); ok {
+		f.gaveUp.Store(true)
+	}
+}
+
 // untilCutOff returns a context that ends when the caller should ask another node. For a caller
 // that knows no other, it returns ctx.
 func (cm *committer) untilCutOff(ctx context.Context) (_ context.Context, stop func()) {

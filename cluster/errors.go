@@ -33,12 +33,21 @@ var (
 	ErrConflict = errors.New("conflict with the cluster's current state")
 )
 
+// NotFormedError says that this node belongs to no cluster yet, so nothing was applied. Ask another node.
+// Requests that fail for this reason also match ErrUnavailable.
+type NotFormedError struct {
+	// Reason is that of Ready. It is for operators, and names the addresses of nodes.
+	Reason error
+}
+
+func (e *NotFormedError) Error() string { return e.Reason.Error() }
+
 // unavailable is the error of a command that got no certain answer in time.
 type unavailable struct {
 	maybeApplied bool  // the command may have been applied, or may still be
 	removed      bool  // this node was removed
 	damaged      bool  // this node's store is damaged
-	lag          error // ErrBehind or ErrLoading, if the quorum is not at fault
+	lag          error // ErrBehind, ErrLoading or a *NotFormedError, if the quorum is not at fault
 }
 
 func (e *unavailable) Error() string {
@@ -56,8 +65,10 @@ func (e *unavailable) Error() string {
 }
 
 func (e *unavailable) Is(target error) bool {
-	return target == ErrUnavailable || target == ErrRemoved && e.removed || target == ErrDamaged && e.damaged || target == e.lag
+	return target == ErrUnavailable || target == ErrRemoved && e.removed || target == ErrDamaged && e.damaged
 }
+
+func (e *unavailable) Unwrap() error { return e.lag }
 
 // notApplied returns the error of a command that was never sent, because a barrier before it has failed with err.
 func notApplied(err error) *unavailable {

@@ -205,6 +205,9 @@ func (n *Node) AwaitState(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.RequestTimeout)
 	defer cancel()
+	if err := n.committer.awaitFormed(ctx); err != nil {
+		return err
+	}
 	for tries := 0; !hasState(); tries++ {
 		if n.backOff(ctx, tries, nil) == nil {
 			continue

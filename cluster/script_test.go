@@ -25,6 +25,7 @@ func scriptedLeader(t *testing.T, replies ...reply) (n *Node, sent func() [][]by
 	n = newNode(Config{NodeID: "self"}.withDefaults())
 	n.state = new(state.State) // it has no store
 	n.connectParts(unapplied{})
+	n.raft.running.Store(true) // it belongs to a cluster
 	n.committer.level.Store(fsm.FeatureLevel)
 	n.raft.term = func() uint64 { return 7 }
 	n.clock.SetAnnounced(time.Now().UnixMilli())

@@ -39,6 +39,14 @@ func (t *Transport) WhyNotFormed() error {
 	return t.whyNotFormed
 }
 
+// Outside reports whether only an operator can give this node a cluster: the nodes of the list refuse it,
+// or it was started with --join and is not added yet. WhyNotFormed then says what to do.
+func (t *Transport) Outside() bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.outside && !t.local.roster.formed()
+}
+
 // meeting is what one peer of the list answered when a formRound asked who it is.
 type meeting struct {
 	peer  Peer
@@ -87,7 +95,7 @@ func (t *Transport) formRound(ctx context.Context, bootstrap bool) error {
 		t.explain(self, c.obstacles)
 		return nil
 	case c.isNew && self.awaitsBootstrap && !bootstrap:
-		t.setWhyNotFormed(awaitingBootstrap)
+		t.setWhyNotFormed(awaitingBootstrap, false) // another node may just have got the command
 		t.logLimited(slog.LevelWarn, "held", awaitingBootstrap)
 		return nil
 	}
@@ -217,16 +225,17 @@ func compatible(self local, m meeting) error {
 // explain logs why the node cannot form a cluster yet, and keeps the reason for WhyNotFormed.
 func (t *Transport) explain(self local, obstacles []meeting) {
 	var reasons []string
+	refused := false
 	for _, m := range obstacles {
 		reason := fmt.Sprintf("waiting for %s at %s", m.peer.ID, m.peer.Addr)
 		if r := m.refusal(); r != nil {
-			reason = self.whyRefused(r)
+			reason, refused = self.whyRefused(r), true
 		}
 		if !slices.Contains(reasons, reason) { // several peers may give the same one
 			reasons = append(reasons, reason)
 		}
 	}
-	t.setWhyNotFormed("the cluster is not formed: " + strings.Join(reasons, "; "))
+	t.setWhyNotFormed("the cluster is not formed: "+strings.Join(reasons, "; "), refused)
 	for _, m := range obstacles {
 		if r := m.refusal(); r != nil {
 			t.logLimited(slog.LevelError, "form refused by "+m.peer.ID, "the cluster cannot form: "+self.whyRefused(r), "peer", m.peer.ID, "address", m.peer.Addr)
@@ -236,10 +245,10 @@ func (t *Transport) explain(self local, obstacles []meeting) {
 	}
 }
 
-func (t *Transport) setWhyNotFormed(reason string) {
+func (t *Transport) setWhyNotFormed(reason string, outside bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.whyNotFormed = errors.New(reason)
+	t.whyNotFormed, t.outside = errors.New(reason), outside
 }
 
 // whyRefused returns the reason of r for the operator. A node that waits for Bootstrap can be added

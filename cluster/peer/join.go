@@ -23,7 +23,7 @@ func (t *Transport) awaitAdmission(ctx context.Context) error {
 		addr = "<its address>:" + port
 	}
 	why := fmt.Sprintf("waiting to be added to the cluster of %s: on a running node, `onced node add %s %s`", self.joinAddr, self.id, addr)
-	t.setWhyNotFormed(why)
+	t.setWhyNotFormed(why, true)
 	again := time.Tick(time.Minute)
 	for {
 		t.log.Info(why)
