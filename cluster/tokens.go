@@ -2,6 +2,7 @@ package cluster
 
 import (
 	"context"
+	"time"
 
 	"github.com/onced/onced/fsm"
 )
@@ -59,10 +60,23 @@ func (n *Node) ExchangeTokenUses(ctx context.Context) TokenUses {
 			complete = false
 			continue
 		}
+		n.uses.notePeerKnows(*answer.Uses)
 		uses = n.uses.merge(*answer.Uses)
 	}
 	if !complete {
 		uses.Since = 0 // tells the caller that uses may be missing
 	}
 	return uses
+}
+
+// keepExchangingUses exchanges the uses of tokens every minute, and within a second if the peers lack one
+// that matters.
+func (n *Node) keepExchangingUses() {
+	var exchangedAt time.Time
+	for range every(n.context, time.Second) {
+		if time.Since(exchangedAt) >= exchangeUsesEvery || len(n.state.Meta().Nodes) > 1 && n.uses.peersAreBehind() {
+			exchangedAt = time.Now()
+			n.ExchangeTokenUses(n.context)
+		}
+	}
 }

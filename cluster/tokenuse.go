@@ -14,8 +14,9 @@ import (
 // TokenUses says when each token was last used on any node, in Unix milliseconds. It is for people
 // who want to know whether a token can be revoked.
 type TokenUses struct {
-	// Since is the time from which uses are known, or 0 if some node did not report its uses. A node
-	// that was killed loses the uses of its last minute, or of the time in which it was cut off.
+	// Since is the time from which uses are known, or 0 if some node did not report its uses. After a
+	// crash, a last use can be up to a minute too early. A node that is killed loses the uses of its
+	// last second, or of the time in which it was cut off.
 	Since int64 `json:"since"`
 	// Last has the last uses by the id of the token.
 	Last map[string]int64 `json:"last"`
@@ -36,11 +37,15 @@ func (u TokenUses) OldSecretUsed(t *fsm.Token) int64 { return u.Old[rotationOf(t
 //
 //	10:00  n1 stops, and reports to n2 that the token "shop" was used on it at 9:59
 //	10:01  n1 starts again, knows nothing, and learns all from n2
+//
+// A node that is killed reports nothing, and a token that only it has seen would look unused. So a node reports
+// a use within a second if it is a minute later than the last one that its peers know.
 type tokenUses struct {
 	state *state.State
 
 	mu sync.Mutex
 	TokenUses
+	atPeer TokenUses // what a peer knew after the last exchange
 }
 
 const exchangeUsesEvery = time.Minute
@@ -74,6 +79,27 @@ func (u *tokenUses) merge(reported TokenUses) TokenUses {
 		u.Since = min(u.Since, reported.Since)
 	}
 	return TokenUses{u.Since, maps.Clone(last), maps.Clone(old)}
+}
+
+func (u *tokenUses) notePeerKnows(reported TokenUses) {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	u.atPeer = reported
+}
+
+// peersAreBehind reports whether a token or an old secret was used a minute or more after its last use that a peer knows.
+func (u *tokenUses) peersAreBehind() bool {
+	u.mu.Lock()
+	defer u.mu.Unlock()
+	ahead := func(here, there map[string]int64) bool {
+		for id, at := range here {
+			if at-there[id] >= exchangeUsesEvery.Milliseconds() {
+				return true
+			}
+		}
+		return false
+	}
+	return ahead(u.Last, u.atPeer.Last) || ahead(u.Old, u.atPeer.Old)
 }
 
 func (u *tokenUses) known() TokenUses { return u.merge(TokenUses{}) }
