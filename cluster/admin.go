@@ -100,7 +100,7 @@ type adminRequest struct {
 	Incarnation []byte `json:"incarnation,omitempty"`
 	target      []byte // not sent: the node's incarnation when RemoveNode began, or the one confirmed since
 	// Confirms: to a removal without Incarnation, the leader only responds with the node's incarnation
-	// (unconfirmed), and the sender repeats the request with that. Leaders up to 0.14.0 remove the node at once.
+	// (unconfirmed), and the sender repeats the request with that.
 	//
 	// Suppose a partition holds up the removal of n3. After 5 s the operator gives up, repeats it at another node, and
 	// adds a new n3. When the first request arrives, the leader names another incarnation than target. The sender's

@@ -147,8 +147,8 @@ func (n *Node) askIfRemoved() {
 }
 
 // noteRemoved is called when a peer says that this node was removed. The node then refuses everything,
-// and wakes all requests that wait. It serves again if it hears a leader later, as the peer may be
-// wrong: a peer of an earlier release says "removed" of a new node that it does not know yet.
+// and wakes all requests that wait. It serves again if it hears a leader later, as the
+// leader's word counts more than a peer's.
 func (n *Node) noteRemoved(by *peer.Refusal) {
 	if !n.ready.removed.Swap(true) {
 		n.log.Warn("this node was removed from its cluster, and refuses all requests", "by the word of", by.By)
@@ -191,7 +191,7 @@ func (n *Node) Ready() error {
 		n.ready.oldReleaseLog.Do(func() { n.log.Warn(ErrOldRelease.Error()) })
 		return ErrOldRelease
 	}
-	return nil
+	return n.checkLeaderRelease()
 }
 
 var errNotBound = errors.New("not every initial peer has started yet: the first start needs all of them")
