@@ -127,10 +127,9 @@ func TestADeleteRemovesTheUniqueValuesThatAnEarlierReleaseStored(t *testing.T) {
 }
 
 func TestTheResourcesOfEachReleaseAreDeletedWhole(t *testing.T) {
-	for _, release := range released.All {
-		t.Run(release.Version, func(t *testing.T) {
-			was := release.Unpack(t)
-			store, err := fsm.OpenPebble(filepath.Join(was.Dir, "state", "store-000001"), fsm.PebbleOptions{})
+	for _, was := range released.AllData(t) {
+		t.Run(was.Name, func(t *testing.T) {
+			store, err := fsm.OpenPebble(filepath.Join(was.Unpack(t), "state", "store-000001"), fsm.PebbleOptions{})
 			if err != nil {
 				t.Fatal(err)
 			}

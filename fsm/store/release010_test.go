@@ -26,7 +26,7 @@ import (
 // release gave for its state. Most of its keys are in row files.
 func releasedStore(t *testing.T) (disk *vfs.MemFS, hash string) {
 	t.Helper()
-	packed, err := os.Open("../testdata/released/data.tar.gz")
+	packed, err := os.Open("testdata/released/0.1.0/data.tar.gz")
 	check(t, err)
 	defer packed.Close()
 	plain, err := gzip.NewReader(packed)
@@ -55,7 +55,7 @@ func releasedStore(t *testing.T) (disk *vfs.MemFS, hash string) {
 	var state struct {
 		Hash string `json:"state_hash"`
 	}
-	text, err := os.ReadFile("../testdata/released/state.json")
+	text, err := os.ReadFile("testdata/released/0.1.0/state.json")
 	check(t, err)
 	check(t, json.Unmarshal(text, &state))
 	return disk, state.Hash

@@ -2,81 +2,113 @@ package released
 
 import (
 	"archive/tar"
+	"bytes"
 	"compress/gzip"
 	"encoding/json"
 	"errors"
 	"io"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"testing"
 )
 
-// Data is the data directory of a node of an earlier release, and what that node reported about it.
-// The scripts beside the files say how they were made.
+// Data is what a node of a release stored, and what that node reported about it. It is a directory in
+// fsm/testdata/released, where the script make says how it came about.
 type Data struct {
-	Dir  string
-	Hash string `json:"state_hash"`
-	// Release 0.1.0 did not report these, so they are empty there.
-	Time   int64             `json:"time"`   // Unix time in ms when it was stopped
-	Tokens map[string]string `json:"tokens"` // by their names
+	Name     string            // of the directory: the release's version, with "-bolt" if raft-boltdb kept the log
+	Hash     string            `json:"state_hash"` // of the store, and of the backup
+	TailHash string            `json:"tail_hash"`  // after the log's tail. Only Milestones must have it.
+	Time     int64             `json:"time"`       // Unix time in ms when the node was killed
+	Tokens   map[string]string `json:"tokens"`     // by their names
+
+	path string
 }
 
-// dataDir returns the directory with the release's data. It looks upwards from the package under test, because
-// the short tests also run without Git.
-func (r Release) dataDir(t testing.TB) string {
+// AllData returns the data of every release, also of one that is not in the table yet.
+func AllData(t testing.TB) (all []Data) {
+	t.Helper()
+	entries, err := os.ReadDir(dataRoot(t))
+	must(t, err)
+	for _, entry := range entries {
+		if entry.IsDir() {
+			all = append(all, DataOf(t, entry.Name()))
+		}
+	}
+	return all
+}
+
+// DataOf returns the data with this name.
+func DataOf(t testing.TB, name string) Data {
+	t.Helper()
+	d := Data{Name: name, path: filepath.Join(dataRoot(t), name)}
+	text, err := os.ReadFile(filepath.Join(d.path, "state.json"))
+	must(t, err)
+	must(t, json.Unmarshal(text, &d))
+	return d
+}
+
+// dataRoot looks upwards from the package under test, because the short tests also run without Git.
+func dataRoot(t testing.TB) string {
 	t.Helper()
 	dir, err := os.Getwd()
-	if err != nil {
-		t.Fatal(err)
-	}
+	must(t, err)
 	for ; dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
-		all := filepath.Join(dir, "fsm", "testdata", "released")
-		if _, err := os.Stat(all); err != nil {
-			continue
+		root := filepath.Join(dir, "fsm", "testdata", "released")
+		if _, err := os.Stat(root); err == nil {
+			return root
 		}
-		if r == All[0] { // it has no directory of its own
-			return all
-		}
-		return filepath.Join(all, r.Version)
 	}
 	t.Fatal("no directory above this test has fsm/testdata/released")
 	return ""
 }
 
-// Unpack unpacks the release's data, from fsm/testdata/released, into a new directory. Tests may write to that.
-func (r Release) Unpack(t testing.TB) (d Data) {
+// Unpack returns a new copy of the node's data directory. Tests may write to it.
+func (d Data) Unpack(t testing.TB) string {
 	t.Helper()
-	check := func(err error) {
-		t.Helper()
-		if err != nil {
-			t.Fatalf(`unpack the stored data of %s, which "Publishing a release" in CONTRIBUTING.md says how to make: %v`, r.Version, err)
-		}
-	}
-	from := r.dataDir(t)
-	text, err := os.ReadFile(filepath.Join(from, "state.json"))
-	check(err)
-	check(json.Unmarshal(text, &d))
-	packed, err := os.Open(filepath.Join(from, "data.tar.gz"))
-	check(err)
-	defer packed.Close()
-	plain, err := gzip.NewReader(packed)
-	check(err)
+	packed, err := os.ReadFile(filepath.Join(d.path, "data.tar.gz"))
+	must(t, err)
 	dir := t.TempDir()
-	for files := tar.NewReader(plain); ; {
+	for files := tar.NewReader(gunzip(t, packed)); ; {
 		head, err := files.Next()
 		if errors.Is(err, io.EOF) {
-			break
+			return filepath.Join(dir, "data")
 		}
-		check(err)
+		must(t, err)
 		path := filepath.Join(dir, filepath.FromSlash(head.Name))
 		if head.FileInfo().IsDir() {
-			check(os.Mkdir(path, 0o700))
+			must(t, os.Mkdir(path, 0o700))
 			continue
 		}
 		content, err := io.ReadAll(files)
-		check(err)
-		check(os.WriteFile(path, content, 0o600))
+		must(t, err)
+		must(t, os.WriteFile(path, content, 0o600))
 	}
-	d.Dir = filepath.Join(dir, "data")
-	return d
+}
+
+// Backup returns the backup that the node wrote, or nil if none is kept.
+func (d Data) Backup(t testing.TB) []byte {
+	t.Helper()
+	packed, err := os.ReadFile(filepath.Join(d.path, "backup.gz"))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	must(t, err)
+	backup, err := io.ReadAll(gunzip(t, packed))
+	must(t, err)
+	return backup
+}
+
+func gunzip(t testing.TB, packed []byte) io.Reader {
+	t.Helper()
+	plain, err := gzip.NewReader(bytes.NewReader(packed))
+	must(t, err)
+	return plain
+}
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatalf(`read the stored data of a release, which "Upgrade tests" in CONTRIBUTING.md says how to make: %v`, err)
+	}
 }

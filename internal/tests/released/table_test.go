@@ -8,17 +8,24 @@ import (
 	"testing"
 )
 
-func TestEachReleaseHasItsDataAndTheScriptThatMadeIt(t *testing.T) {
-	for _, release := range All {
-		for _, name := range []string{"make", "data.tar.gz", "state.json"} {
-			if _, err := os.Stat(filepath.Join(release.dataDir(t), name)); err != nil {
-				t.Errorf(`%s lacks a file, which "Publishing a release" in CONTRIBUTING.md says how to make: %v`, release.Version, err)
-			}
+// The tests of stored data take what they find in fsm/testdata/released, so they would not miss a file.
+func TestEachReleaseHasItsData(t *testing.T) {
+	for _, r := range All {
+		DataOf(t, r.Version)
+	}
+	for _, r := range Milestones() {
+		if d := DataOf(t, r.Version); d.TailHash == "" || d.Backup(t) == nil {
+			t.Errorf("%s lacks a backup, or the hash after its log's tail: run fsm/testdata/released/make %[1]s", r.Version)
+		}
+	}
+	for _, r := range []Release{All[0], Last()} {
+		if _, err := os.Stat(filepath.Join(DataOf(t, r.Version+"-bolt").Unpack(t), "raft", "log.db")); err != nil {
+			t.Errorf("raft-boltdb did not keep the log of %s-bolt: %v", r.Version, err)
 		}
 	}
 }
 
-// A wrong format would take releases out of the rollback test unnoticed.
+// A wrong format would take a release out of Milestones unnoticed.
 func TestTheTableAgreesWithTheChangelog(t *testing.T) {
 	changelog, err := os.ReadFile("../../../CHANGELOG.md")
 	if err != nil {
