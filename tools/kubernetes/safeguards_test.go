@@ -16,7 +16,7 @@ import (
 func testSafeguards(t *testing.T, c *controlPlane) {
 	released.Need(t)
 	dir := workDir(t)
-	check(t, exec.Command("git", "-C", "../..", "archive", "--prefix=old/", "--output="+dir+"/old.tar", released.V040.Commit+":deploy/helm/onced").Run())
+	check(t, exec.Command("git", "-C", "../..", "archive", "--prefix=old/", "--output="+dir+"/old.tar", released.Named("0.4.0").Commit+":deploy/helm/onced").Run())
 	check(t, os.CopyFS(dir+"/shop/charts/onced", os.DirFS("../../deploy/helm/onced")))
 	const common = "image: {repository: mine.example/onced}\nnodeSelector: {pool: none}\n"
 	const service = common + "gateway: {service: payments, container: {image: payments}"

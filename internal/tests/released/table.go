@@ -33,15 +33,6 @@ var All = []Release{
 	{"0.18.0", "6292119b8fcaf57d71fc6012b535467778f35ae5", 6, 8},
 }
 
-// These releases have tests of their own, because the next one changed what those tests check. A new release needs no name here.
-var (
-	V030  = Named("0.3.0")
-	V040  = Named("0.4.0")
-	V050  = Named("0.5.0")
-	V060  = Named("0.6.0")
-	V0100 = Named("0.10.0")
-)
-
 // Last returns the latest release.
 func Last() Release { return All[len(All)-1] }
 
@@ -52,18 +43,10 @@ func Milestones() []Release {
 }
 
 // Named returns the release with this version.
-func Named(version string) Release { return All[row(version)] }
-
-// Since returns the release with this version, and all later ones.
-func Since(version string) []Release { return All[row(version):] }
-
-// AtLeast reports whether r is the release with this version, or a later one.
-func (r Release) AtLeast(version string) bool { return row(r.Version) >= row(version) }
-
-func row(version string) int {
+func Named(version string) Release {
 	i := slices.IndexFunc(All, func(r Release) bool { return r.Version == version })
 	if i < 0 {
 		panic("internal/tests/released/table.go has no release " + version)
 	}
-	return i
+	return All[i]
 }

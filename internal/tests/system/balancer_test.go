@@ -177,11 +177,10 @@ func startServiceBeside(t *testing.T) *service {
 }
 
 // startService starts nodes that have their gateways in them.
-func startService(t *testing.T, binary func() (string, error)) *service {
+func startService(t *testing.T) *service {
 	t.Helper()
 	haproxy(t) // check this before starting the nodes
 	s := &service{processes: newProcesses(t, 3), upstream: newCountingUpstream(t)}
-	s.binary = binary
 	for i := range s.nodes {
 		s.gateways = append(s.gateways, freeAddr(t))
 		s.startNode(i)
