@@ -52,6 +52,9 @@ type Config struct {
 	// Settings is the text of the settings outside Config that must be the same on all nodes, such as
 	// --unique. The node's status shows a digest of it.
 	Settings string `kong:"-"`
+	// UnsafeForUpgrade says why the settings must not be used in a cluster that 0.18.0 or an earlier release has
+	// served, until all nodes are upgraded. The node stops with this error in such a cluster. Default: they may be used.
+	UnsafeForUpgrade error `kong:"-"`
 	// Version is the release of this program. The node's status shows it.
 	Version string `kong:"-"`
 	// Log takes the node's log messages. Default: slog.Default().

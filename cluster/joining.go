@@ -56,8 +56,14 @@ func (n *Node) beginJoining(config *raft.Config) {
 // hasAdmission reports whether this node's state has its admission, or its log up to the entry last. The admission is
 // committed then, because a leader sends the node no entries before that.
 func (n *Node) hasAdmission(last uint64) bool {
+	return n.local.admission.isIn(n.foresee(last, n.local.admission.isIn))
+}
+
+// foresee returns the nodes and the feature level that the state will have after the entry last (fsm.Foresee).
+// It stops early once found is true.
+func (n *Node) foresee(last uint64, found func(*fsm.Meta) bool) *fsm.Meta {
 	meta := n.state.Meta()
-	for index := meta.AppliedIndex + 1; index <= last && !n.local.admission.isIn(meta); index++ {
+	for index := meta.AppliedIndex + 1; index <= last && !found(meta); index++ {
 		var entry raft.Log
 		if n.storage.logs.GetLog(index, &entry) == nil && entry.Type == raft.LogCommand {
 			if next, err := fsm.Foresee(meta, entry.Term, entry.Data); err == nil {
@@ -65,7 +71,7 @@ func (n *Node) hasAdmission(last uint64) bool {
 			}
 		}
 	}
-	return n.local.admission.isIn(meta)
+	return meta
 }
 
 // joining reports whether this node's log may still end before its admission.

@@ -59,7 +59,7 @@ func (t *transaction) dismiss(c *Command) *Outcome {
 	return done()
 }
 
-// Foresee returns meta with the time and the nodes that it will have once an entry with this term
+// Foresee returns meta with the time, nodes and feature level that it will have once an entry with this term
 // and data is applied. For example, the leader dies right after n4 was added. The others have the
 // entries in their logs, but apply them only once there is a leader, and may need the vote of n4
 // for that. So they learn its address with Foresee.
@@ -76,18 +76,22 @@ func Foresee(meta *Meta, term uint64, data []byte) (*Meta, error) {
 		Time: min(max(meta.Time, time), maxTime), AppliedIndex: meta.AppliedIndex,
 	}
 	t := &transaction{meta: next, term: term}
+	level := meta.FeatureLevel // next gets it last: with a level, checkAndRun would look for copies in the store
 	for _, b := range commands {
 		c, err := CheckCommand(b)
 		if err != nil {
 			return nil, err
 		}
 		switch c.Kind {
+		case Kind_FEATURE_LEVEL:
+			level = max(level, c.Level)
 		case Kind_BIND, Kind_ADMIT, Kind_DISMISS:
 			if _, err := t.checkAndRun(c); err != nil {
 				return nil, err
 			}
 		}
 	}
+	next.FeatureLevel = level
 	return next, nil
 }
 

@@ -67,6 +67,29 @@ func TestANodeWithAnUpstreamTakesTheVariablesOfAGateway(t *testing.T) {
 	wantNamespace("path")
 }
 
+func TestOnlyVariablesThatNewlyTakeEffectStopAnUpgrade(t *testing.T) {
+	const upstream = "upstream: http://h\n"
+	for _, c := range []struct{ variables, file, args, want string }{
+		{"ONCED_PRESET=webhook", upstream, "", "unset ONCED_PRESET for this node. To make the change on purpose, set --preset or ONCED_GATEWAY_PRESET while"},
+		{"ONCED_NAMESPACE=host", upstream + "namespace: path", "", "unset ONCED_NAMESPACE"},
+		{"ONCED_LISTEN=127.0.0.1:27009 ONCED_METRICS_ADDR=127.0.0.1:27010", upstream, "", "set --listen or ONCED_GATEWAY_ADDR, and --metrics-addr while"},
+		{"ONCED_NAMESPACE=host", upstream, "--namespace=host", ""},
+		{"ONCED_NAMESPACE=host ONCED_GATEWAY_NAMESPACE=host", upstream, "", ""},
+		{"ONCED_UPSTREAM=http://h ONCED_SERVICE=shop ONCED_TTL=1h ONCED_NODES=localhost:8001", "", "", ""},
+	} {
+		t.Run(c.variables, func(t *testing.T) {
+			for variable := range strings.FieldsSeq(c.variables) {
+				name, value, _ := strings.Cut(variable, "=")
+				t.Setenv(name, value)
+			}
+			node, err := parseServe(t, c.file, strings.Fields(c.args)...)
+			if refusal := node.newlyObeyedVariables(); err != nil || (refusal == nil) != (c.want == "") || !strings.Contains(fmt.Sprint(refusal), c.want) {
+				t.Errorf("the refusal is %v (%v), want %q", refusal, err, c.want)
+			}
+		})
+	}
+}
+
 func TestANodeWarnsOfGatewaySettingsThatItDoesNotUse(t *testing.T) {
 	for _, c := range []struct{ variable, args, want string }{
 		{"", "--preset=payment", "--gateway-preset has no effect without --upstream"},

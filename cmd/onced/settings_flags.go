@@ -108,6 +108,7 @@ func (c *serveCmd) clusterConfig(certificates *cert.Keeper, log *slog.Logger, me
 		node.Certificates = certificates
 	}
 	node.RequestTimeout, node.Settings, node.Version, node.Log, node.Metrics = c.ReqTimeout, c.sharedSettings(), version, log, metrics
+	node.UnsafeForUpgrade = c.newlyObeyedVariables()
 	return node
 }
 
