@@ -26,12 +26,12 @@ for (const key of [undefined, null, NaN, true, 1.5, 2 ** 53, {}, Object.create(n
   await assert.rejects(onced.cancel(key), { code: "key-invalid" });
 }
 for (const key of [90210, 90210n, "90210", { toString: () => "90210" }]) assert.equal(await onced.once(key, () => typeof key), "number");
-for (const key of ["mail-undefined", "mail:null:7", "mail_undefined", "null_7", "undefined", "mail-NaN", "sendSMS_NaN", "8e03978e-40d5-43e8-bc93-6894a57f9324:NaN"]) {
+for (const key of ["mail-undefined", "mail:null:7", "mail_undefined", "null_7", "undefined", "mail-NaN", "sendSMS_NaN", "invoice:cus_NffrFeUfNV2Hib:NaN", "8e03978e-40d5-43e8-bc93-6894a57f9324:NaN"]) {
   for (const call of [() => onced.once(key, assert.fail), () => onced.cancel(key), () => onced.createResource(1, { key })]) {
     await assert.rejects(call, { code: "key-invalid", message: /missing value/ });
   }
 }
-for (const key of ["annulled-7", "nullable-1", "user-Null", "7undefined", "V1StGXR8-NaN-jdHi6B", "NaNoWriMo-7"]) assert.equal(await next(`${key}.js`), "free");
+for (const key of ["annulled-7", "nullable-1", "user-Null", "7undefined", "V1StGXR8-NaN-jdHi6B", "mail:V1StGXR8_jdHi6B-NaN", "NaNoWriMo-7"]) assert.equal(await next(`${key}.js`), "free");
 
 const refused = fresh();
 for (const [work, options] of [
