@@ -30,6 +30,7 @@ func TestASettingThatCannotDoWhatWasMeant(t *testing.T) {
 	route := func(settings string) string { return "routes: [{path: /a, key: required, " + settings + "}]" }
 	for file, want := range map[string]string{
 		"routes:\n- {path: '/orders/{id}', key: off}\n- path: /orders/checkout": "line 6: route /orders/checkout: its settings do not apply, as /orders/{id} in line 5",
+		"routes: [{path: '/{name}'}, {path: /a, namespace: host}]":              "to keep the existing keys, remove it",
 		route("same: ['units[0].id']"):                                          "write units.0.id",
 		route("ignore: ['$.items[*].at']"):                                      "write items.*.at",
 		route("key-field: 'events.*.id'"):                                       "as in events.0.id",
