@@ -23,8 +23,8 @@ import (
 //	later creates               use the link, unless they are too long for it (32 KiB)
 //	a fault, or a new token     the link closes after the creates in flight, and all begins again
 //
-// So only a node that has just accepted the token, and offers a link, is asked for an upgrade. An older
-// node, a load balancer or a program's test server sees nothing but creates.
+// So only a node that has just accepted the token, and offers a link, is asked for an upgrade. A
+// load balancer or a program's test server sees nothing but creates.
 
 const (
 	createPath = "/create"

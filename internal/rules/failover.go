@@ -11,7 +11,7 @@ package rules
 //
 // After 425 or 429, a load balancer repeats even a POST without a key. So any other response with that
 // status, such as the service's own, gets 503. It then has FailoverHeader with its real status, which HAProxy
-// restores. An older gateway passes on the service's own 429, after which nothing was done either.
+// restores.
 const (
 	FailoverHeader  = "Onced-Failover"
 	FailoverDefault = "503"

@@ -112,10 +112,9 @@ check_flags() {
 
 # check_start lets onced check the settings of the named processes, and the files that the settings name.
 check_start() {
-  local n why files=''
-  [[ $("$bin" config print --help) != *--read-files* ]] || files=yes # releases before 0.12.0 lack the flag
+  local n why
   for n in "$@"; do
-    [[ $n == balancer ]] || why=$(config_of "$n" ${files:+--read-files}) || refuse "$n" "$why"
+    [[ $n == balancer ]] || why=$(config_of "$n" --read-files) || refuse "$n" "$why"
   done
 }
 
