@@ -83,7 +83,7 @@ func TestTheAccessLogSaysWhatEachCallGot(t *testing.T) {
 }
 
 func TestTheAccessLogNamesADuplicateResource(t *testing.T) {
-	s, logged := newLoggedService(t, func(c *Config) { c.Unique = []string{"email"} })
+	s, logged := newLoggedService(t, withUnique("email"))
 	for _, want := range []accessLine{{Key: "a", Status: 201, Outcome: "first"}, {Key: "b", Status: 409, Outcome: "duplicate-resource"}, {Key: "b", Status: 409, Outcome: "replayed"}} {
 		s.send("POST", "/create", `{"data":{"email":"private"}}`, "Idempotency-Key", want.Key).wants(want.Status)
 		if got := logged(); len(got) != 1 || got[0].Outcome != want.Outcome {

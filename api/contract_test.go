@@ -283,7 +283,7 @@ func TestAPanicIsAnswered(t *testing.T) {
 }
 
 func TestNoErrorTellsWhatIsStored(t *testing.T) {
-	s := newService(t, func(c *Config) { c.Unique = []string{"email"} })
+	s := newService(t, withUnique("email"))
 	s.send("POST", "/create", `{"idempotencyKey":"secret-key","data":{"email":"secret-data"}}`).wants(201)
 	s.send("POST", "/v1/keys/secret-other/claim", `{"fingerprint":"secret-data","on_lapse":"block"}`).wants(201)
 	s.send("POST", "/v1/keys/secret-other/complete", `{"fence":2,"response":{"status":200,"body":"secret-data"}}`).wants(200)

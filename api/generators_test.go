@@ -93,8 +93,9 @@ func TestOpenAPIGivesAClaimOneResultType(t *testing.T) {
 // Generated clients send the default of each field that their user has not set.
 func TestOpenAPIDefaultsAreAccepted(t *testing.T) {
 	required := map[string]map[string]any{
-		"addNode":     {"id": "n4", "raft_addr": "127.0.0.1:7004"},
-		"createToken": {"name": "new"},
+		"addNode":        {"id": "n4", "raft_addr": "127.0.0.1:7004"},
+		"createToken":    {"name": "new"},
+		"addUniqueField": {"field": "phone"},
 	}
 	doc, _ := published(t)
 	for path, item := range doc.Paths.Map() {
@@ -104,7 +105,7 @@ func TestOpenAPIDefaultsAreAccepted(t *testing.T) {
 				continue
 			}
 			t.Run(operation.OperationID, func(t *testing.T) {
-				s := newService(t)
+				s := newService(t, withUnique("email"))
 				s.send("POST", "/v1/keys/k/cancel", "").wants(200)
 				s.send("POST", "/v1/tokens", `{"name":"t"}`).wants(201)
 				maps.Copy(fields, required[operation.OperationID])
@@ -112,7 +113,7 @@ func TestOpenAPIDefaultsAreAccepted(t *testing.T) {
 				if len(fields) > 0 {
 					body, _ = json.Marshal(fields)
 				}
-				target := strings.NewReplacer("{key}", "k", "{name}", "t").Replace(path) + "?" + query.Encode()
+				target := strings.NewReplacer("{key}", "k", "{name}", "t", "{field}", "email", "{id}", "r").Replace(path) + "?" + query.Encode()
 				if a := s.send(method, target, string(body)); a.status >= 300 {
 					t.Errorf("%s %s %s gets %s", method, target, body, a.body)
 				}

@@ -33,6 +33,7 @@ type node struct {
 	index    uint64
 	requests byte
 	changed  chan struct{} // closed and replaced after every entry
+	unique   []string      // --unique
 	began    int           // number of calls of Begin
 
 	// If set, the next calls return these instead.
@@ -72,7 +73,7 @@ func newNodeAt(t testing.TB, level uint32) *node {
 			{ID: "n1", RaftAddr: "127.0.0.1:7001", HTTPAddr: "127.0.0.1:8001", Voter: true, Healthy: true, AppliedIndex: 7, LastContact: new(cluster.Stamp(startTime)), SettingsDigest: "aa", TLS: "on", ClusterFile: "0123"},
 			{ID: "n2", RaftAddr: "127.0.0.1:7002", Reason: "stopping", TLS: "unknown"},
 		},
-		ClusterTime: startTime, FeatureLevel: 1, Gateways: []cluster.Gateway{},
+		ClusterTime: startTime, FeatureLevel: 1, Gateways: []cluster.Gateway{}, Unique: []cluster.UniqueStatus{},
 	}
 	bind := &fsm.Command{
 		Kind: fsm.Kind_BIND, ClusterId: []byte("test"),
@@ -181,6 +182,28 @@ func (n *node) ReadBarrier(ctx context.Context) error {
 
 func (n *node) Blocked(_ context.Context, after fsm.Key, limit int) ([]fsm.Held, error) {
 	return n.Machine.Blocked(after, limit)
+}
+
+func (n *node) UniqueFields() cluster.UniqueFields {
+	return cluster.UniqueFields{Meta: n.Meta(), Flags: n.unique}
+}
+
+func (n *node) AwaitUnique(context.Context, string) error { return cluster.ErrIndexing } // no leader builds an index here
+
+func (n *node) RemoveUnique(ctx context.Context, field string) (*fsm.Outcome, error) {
+	return n.Propose(ctx, &fsm.Command{Kind: fsm.Kind_REMOVE_UNIQUE, UniqueFields: []string{field}})
+}
+
+// withUnique gives the node of a service these fields in --unique.
+func withUnique(fields ...string) func(*Config) {
+	return func(c *Config) {
+		n := c.Cluster.(*node)
+		if n.unique = fields; n.UniqueFields().Shared() {
+			for _, field := range fields {
+				n.apply(&fsm.Command{Kind: fsm.Kind_ADD_UNIQUE, UniqueFields: []string{field}})
+			}
+		}
+	}
 }
 
 func (n *node) ReserveCopy(int64) error { return nil } // its store is in memory

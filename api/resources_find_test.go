@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/wire"
 )
 
 // store creates a resource under a new key, and returns its id.
@@ -40,7 +40,7 @@ func (a *answer) wantsDetail(status int, slug string, parts ...string) {
 }
 
 func TestAResourceIsFoundByItsUniqueValue(t *testing.T) {
-	s := newService(t, func(c *Config) { c.Unique = []string{"v", "cards.0.id"} })
+	s := newService(t, withUnique("v", "cards.0.id"))
 	for stored, sought := range map[string]string{
 		`"ann+shop@example.com"`: "ann+shop@example.com", `"\u00e9\/\"<&\u2028\n"`: "é/\"<&\u2028\n", `""`: "",
 		`7`: "7", `1.50`: "1.50", `-2e3`: "-2000", `9007199254740993`: "9007199254740993",
@@ -64,31 +64,31 @@ func TestAResourceIsFoundByItsUniqueValue(t *testing.T) {
 }
 
 func TestAnIndexEntryCountsOnlyIfItsResourceHasTheValue(t *testing.T) {
-	const data = `{"v":1.000000000000000001}`
+	const data = `{"v":1.000000000000000001,"w":2}`
 	old := newNodeAt(t, fsm.PaymentLevel)
-	rounded, _ := uniquesOf([]byte(data), []string{"v"}, wire.Rounded)
+	rounded, _ := cluster.UniquesOf([]byte(`{"v":1,"w":2}`), []string{"v", "w"}, 2) // as release 0.1.0 stored them
 	old.apply(&fsm.Command{
 		Kind: fsm.Kind_CREATE, Namespace: DefaultNamespace, Key: "k", Surface: fsm.Surface_SURFACE_CREATE, Ttl: 1000, ResourceId: "old",
 		Uniques: rounded, Response: fsm.NewResponse(201, nil, []byte(`{"id":"old","data":`+data+`}`)),
 	})
-	s := newService(t, func(c *Config) { c.Cluster, c.Unique = old, []string{"email"} }) // v is only in the index
+	s := newService(t, func(c *Config) { c.Cluster = old }, withUnique("email")) // v and w are only in the index
 	s.wantsFound("v", "1", "")
-	s.wantsFound("v", "1.000000000000000001", "old")
-	s.send("GET", "/resources?unique=phone&value=1", "").wantsDetail(400, "bad-request", "phone", "email, v")
+	s.wantsFound("w", "2", "old")
+	s.send("GET", "/resources?unique=phone&value=1", "").wantsDetail(400, "bad-request", "phone", "fields: email")
 	s.send("GET", "/resources?email=a", "").wantsDetail(400, "bad-request", "?unique=FIELD")
 
 	old.apply(&fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: fsm.DeleteLevel})
 	old.apply(&fsm.Command{Kind: fsm.Kind_DELETE_RESOURCE, Namespace: DefaultNamespace, ResourceId: "old"}) // leaves the entry
-	s.wantsFound("v", "1.000000000000000001", "")
+	s.wantsFound("w", "2", "")
 }
 
 func TestAWrongFindIsNeverAList(t *testing.T) {
-	s := newService(t, func(c *Config) { c.Unique = []string{"email"} })
+	s := newService(t, withUnique("email"))
 	for query, blamed := range map[string]string{
 		"unique=email": "value:", "value=a": "unique:", "unique=&value=": "unique:", "unique=Email&value=a": "fields: email",
 		"unique=email&value=%FF": "UTF-8", "unique=email&value=a&after=x": "after:", "unique=email&value=a&all_namespaces=true": "all_namespaces:",
 	} {
 		s.send("GET", "/resources?"+query, "").wantsDetail(400, "bad-request", blamed)
 	}
-	newService(t).send("GET", "/resources?unique=email&value=a", "").wantsDetail(400, "bad-request", "--unique")
+	newService(t).send("GET", "/resources?unique=email&value=a", "").wantsDetail(400, "bad-request", "onced unique add")
 }

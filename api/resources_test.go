@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/tests/released"
-	"github.com/onced/onced/wire"
 )
 
 func TestAPageIsCompactJSON(t *testing.T) {
@@ -71,7 +71,7 @@ func TestOnlyAnOperatorListsTheResourcesOfAllNamespaces(t *testing.T) {
 }
 
 func TestAResourceIsDeleted(t *testing.T) {
-	s := newService(t, func(c *Config) { c.Unique = []string{"email"} })
+	s := newService(t, withUnique("email"))
 	create := func(key string) *answer {
 		return s.send("POST", "/create", `{"data": {"email": "a"}}`, "Idempotency-Key", key)
 	}
@@ -107,22 +107,22 @@ func TestADeleteRefusesWhatCannotBeAnID(t *testing.T) {
 }
 
 func TestADeleteRemovesTheUniqueValuesThatAnEarlierReleaseStored(t *testing.T) {
-	const data = `{"email":"a","cards":[{"id":1.000000000000000001}],"rounded":1.000000000000000001}`
+	const data = `{"email":"a","cards":[{"id":1.000000000000000001}]}`
 	old := newNodeAt(t, fsm.PaymentLevel)
-	exact, _ := uniquesOf([]byte(data), []string{"email", "cards.0.id"}, wire.Exact)
-	rounded, _ := uniquesOf([]byte(data), []string{"rounded"}, wire.Rounded)
+	fields := []string{"email", "cards.0.id"}
+	values, _ := cluster.UniquesOf([]byte(data), fields, 2)
 	old.apply(&fsm.Command{
 		Kind: fsm.Kind_CREATE, Namespace: DefaultNamespace, Key: "k", Surface: fsm.Surface_SURFACE_CREATE, Ttl: 1000, ResourceId: "old",
-		Uniques: append(exact, rounded...), Response: fsm.NewResponse(201, nil, []byte(`{"id":"old","data":`+data+`}`)),
+		Uniques: values, Response: fsm.NewResponse(201, nil, []byte(`{"id":"old","data":`+data+`}`)),
 	})
-	if fields, _ := old.UniqueFields(DefaultNamespace); len(fields) != 3 {
-		t.Fatalf("the fields %q have values", fields)
-	}
-	old.apply(&fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: fsm.DeleteLevel})
-	s := newService(t, func(c *Config) { c.Cluster, c.Unique = old, []string{"phone"} })
+	old.apply(&fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: fsm.UniqueLevel, UniqueFields: fields})
+	s := newService(t, func(c *Config) { c.Cluster = old }) // without --unique
+	s.wantsFound("email", "a", "old")
 	s.send("DELETE", "/resources/old", "").wants(204)
-	if fields, err := old.UniqueFields(DefaultNamespace); len(fields) > 0 || err != nil {
-		t.Errorf("the fields %q still have values: %v", fields, err)
+	for _, field := range fields {
+		if left, err := old.HasEntries(field); left || err != nil {
+			t.Errorf("%s still has a value: %v", field, err)
+		}
 	}
 }
 
@@ -139,10 +139,10 @@ func TestTheResourcesOfEachReleaseAreDeletedWhole(t *testing.T) {
 				t.Fatal(err)
 			}
 			n := &node{Machine: machine, now: machine.Meta().Time, index: machine.Meta().AppliedIndex, changed: make(chan struct{})}
-			n.apply(&fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: fsm.DeleteLevel})
+			n.apply(&fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: fsm.UniqueLevel, UniqueFields: []string{"email"}})
 			all, _, err := n.Resources(DefaultNamespace, "", 1000)
-			if fields, _ := n.UniqueFields(DefaultNamespace); err != nil || len(all) < 100 || len(fields) == 0 {
-				t.Fatalf("it has %d resources, with unique %q: %v", len(all), fields, err)
+			if indexed, _ := n.HasEntries("email"); err != nil || len(all) < 100 || !indexed {
+				t.Fatalf("it has %d resources, indexed %v: %v", len(all), indexed, err)
 			}
 			s := newService(t, func(c *Config) { c.Cluster = n }) // without --unique
 			for _, l := range all {
@@ -153,8 +153,8 @@ func TestTheResourcesOfEachReleaseAreDeletedWhole(t *testing.T) {
 					t.Fatalf("the record was %v, and is %v: %v", before, after, err)
 				}
 			}
-			if fields, err := n.UniqueFields(DefaultNamespace); err != nil || len(fields) > 0 || n.Meta().Resources > 0 {
-				t.Errorf("%d resources are left, and values of %q: %v", n.Meta().Resources, fields, err)
+			if indexed, err := n.HasEntries("email"); err != nil || indexed || n.Meta().Resources > 0 {
+				t.Errorf("%d resources are left, indexed %v: %v", n.Meta().Resources, indexed, err)
 			}
 		})
 	}

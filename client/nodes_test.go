@@ -21,14 +21,14 @@ type virtualNode struct {
 }
 
 // startNodes starts a cluster of n nodes within virtual.Test, and waits until it has all features.
-func startNodes(t *testing.T, n int, cfg api.Config) (nodes []virtualNode) {
+func startNodes(t *testing.T, n int, cfg api.Config, unique ...string) (nodes []virtualNode) {
 	t.Helper()
 	for _, nodeConfig := range inprocess.Configs(t, n) {
 		l, err := virtual.Listen("127.0.0.1:0")
 		if err != nil {
 			t.Fatal(err)
 		}
-		nodeConfig.HTTPAddr = l.Addr().String()
+		nodeConfig.HTTPAddr, nodeConfig.Unique = l.Addr().String(), unique
 		node := inprocess.Open(t, nodeConfig)
 		cfg.Cluster, cfg.Log = node, nodeConfig.Log
 		server := link.NewServer(api.NewHTTPServer(wire.WithFailover(api.New(cfg), node.CutOff)))

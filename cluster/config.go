@@ -50,11 +50,18 @@ type Config struct {
 	// CacheBytes is the memory for the caches of the state. Default 128 MiB.
 	CacheBytes int64 `kong:"-"`
 	// Settings is the text of the settings outside Config that must be the same on all nodes, such as
-	// --unique. The node's status shows a digest of it.
+	// --ttl. The node's status shows a digest of it.
 	Settings string `kong:"-"`
 	// UnsafeForUpgrade says why the settings must not be used in a cluster that 0.18.0 or an earlier release has
 	// served, until all nodes are upgraded. The node stops with this error in such a cluster. Default: they may be used.
 	UnsafeForUpgrade error `kong:"-"`
+	// Unique are the fields of --unique. The node adds them to the cluster's unique fields.
+	Unique []string `kong:"-"`
+	// DoubtfulUnique has the names in Unique that look like mistakes, each with its error. The node stops
+	// with that error, unless the cluster uses the name already.
+	DoubtfulUnique map[string]error `kong:"-"`
+	// UniqueStep is how many resources or values one log entry adds to the index of a unique field. Default 1,000.
+	UniqueStep int `kong:"-"`
 	// Version is the release of this program. The node's status shows it.
 	Version string `kong:"-"`
 	// Log takes the node's log messages. Default: slog.Default().
@@ -81,6 +88,7 @@ func (c Config) withDefaults() Config {
 	c.SnapshotInterval = cmp.Or(c.SnapshotInterval, 10*time.Second)
 	c.TrailingLogs = cmp.Or(c.TrailingLogs, 65536)
 	c.CacheBytes = cmp.Or(c.CacheBytes, 128<<20)
+	c.UniqueStep = cmp.Or(c.UniqueStep, 1000)
 	c.firstScrubAfter = cmp.Or(c.firstScrubAfter, time.Minute)
 	c.Log = cmp.Or(c.Log, slog.Default())
 	c.Platform = cmp.Or(c.Platform, DefaultPlatform(c))

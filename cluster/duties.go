@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/onced/onced/cluster/loglimit"
@@ -15,8 +16,8 @@ import (
 // checkInterval is how often a node looks for occasional work, such as records to expire.
 const checkInterval = 250 * time.Millisecond
 
-// duties is what a node does while it leads, besides proposing the commands of others. Two duties
-// have a file of their own: sweep.go and blocked.go.
+// duties is what a node does while it leads, besides proposing the commands of others. Three duties
+// have a file of their own: sweep.go, blocked.go and unique_build.go.
 type duties struct {
 	*process
 	raft       *consensus
@@ -27,8 +28,10 @@ type duties struct {
 	committer  *committer
 	timekeeper *timekeeper
 	membership *membership
+	quota      *quota
+	vetting    *atomic.Bool // Node.vetting
 
-	blockedLogs loglimit.Throttle
+	blockedLogs, indexingLogs loglimit.Throttle
 }
 
 // start runs the duties for one term. The returned function stops them, and waits until they have ended.
@@ -48,6 +51,7 @@ func (d *duties) start() (stop func()) {
 		d.raft.appliedOwnTerm.Store(true)
 		d.logAllBlocked()
 		running.Go(func() { d.keepSweeping(ctx) })
+		running.Go(func() { d.keepIndexing(ctx) })
 		for range every(ctx, checkInterval) {
 			if !d.state.Meta().Bound() { // the cluster is new: BIND is not applied yet
 				d.bind(ctx)

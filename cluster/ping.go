@@ -37,6 +37,9 @@ type pong struct {
 	Ready    bool   `json:"ready"`
 	Reason   string `json:"reason,omitempty"` // why it is not
 	Level    uint32 `json:"level"`            // the highest feature level it supports (upgrade.go)
+	// Unique is its --unique. Vetting: it may yet stop because of one of these names (unique_flags.go).
+	Unique  []string `json:"unique,omitempty"`
+	Vetting bool     `json:"vetting,omitempty"`
 	// Logged is the index of the last entry in its log.
 	Logged uint64 `json:"logged,omitempty"`
 	// TLS is "on", "off", or "migration", which also accepts plain text. File is the digest of the

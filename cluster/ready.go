@@ -170,6 +170,9 @@ func (n *Node) Ready() error {
 	if n.draining.Err() != nil {
 		return errDraining
 	}
+	if n.vetting.Load() {
+		return errVetting
+	}
 	if err := n.ready.err(); err != nil {
 		// Nodes refuse each other if their cluster files have different certificate authorities.
 		if why := n.peers.OtherClusterFile(); why != nil {

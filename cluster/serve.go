@@ -130,6 +130,8 @@ func (n *Node) answerPing(from string, question ping) pong {
 		Settings:  n.settings,
 		Ready:     notReady == nil,
 		Level:     fsm.FeatureLevel,
+		Unique:    n.cfg.Unique,
+		Vetting:   n.vetting.Load(),
 		Role:      n.raft.State().String(),
 		TLS:       n.cfg.Certificates.Mode(),
 		File:      n.cfg.Certificates.Digest(),

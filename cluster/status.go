@@ -31,13 +31,15 @@ type ClusterStatus struct {
 	TimeAhead int64 `json:"cluster_time_ahead_ms,omitempty"`
 	// Gateways are those that reported to any node recently, sorted by name.
 	Gateways []Gateway `json:"gateways"`
+	// Unique are the unique fields, sorted by name.
+	Unique []UniqueStatus `json:"unique"`
 	// EndingTokens warn of API tokens: a caller still uses a secret that will soon expire (endingSecrets).
 	EndingTokens []EndingToken `json:"ending_tokens,omitempty"`
 	// Settings are those of the responding node. Package api adds them.
 	Settings *KeySettings `json:"settings,omitempty"`
 }
 
-// KeySettings are a node's --ttl and --unique. Nodes with the same SettingsDigest have the same ones.
+// KeySettings are a node's --ttl, and the unique fields that it enforces.
 type KeySettings struct {
 	TTL    int64    `json:"ttl_ms"`
 	Unique []string `json:"unique"` // empty if there are none
@@ -136,7 +138,8 @@ func (n *Node) Status(ctx context.Context) (ClusterStatus, error) {
 	meta := n.state.Meta()
 	s := ClusterStatus{
 		ClusterID: FormatID(meta.ClusterId), Nodes: []NodeStatus{}, ClusterTime: Stamp(n.Now()), FeatureLevel: meta.FeatureLevel,
-		Node: n.cfg.NodeID, Version: n.cfg.Version, Records: RecordsOf(meta), Gateways: []Gateway{}, TimeAhead: n.clock.AheadOfClocks().Milliseconds(),
+		Node: n.cfg.NodeID, Version: n.cfg.Version, Records: RecordsOf(meta), Unique: UniqueStatusOf(meta),
+		Gateways: []Gateway{}, TimeAhead: n.clock.AheadOfClocks().Milliseconds(),
 	}
 	if !n.raft.running.Load() {
 		return s, nil

@@ -5,8 +5,9 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/onced/onced/fsm/store"
 	"google.golang.org/protobuf/encoding/protowire"
+
+	"github.com/onced/onced/fsm/store"
 )
 
 // This file encodes and decodes the entries of the raft log. A node stops if an entry is corrupt, or
@@ -75,7 +76,7 @@ type Withdrawn struct {
 }
 
 // Withdraws reports whether c removes a response that nodes may be replaying.
-func (c *Command) Withdraws() bool { return c.Kind == Kind_FORGET || c.Kind == Kind_ERASE }
+func (c *Command) Withdraws() bool { return c.Kind == Kind_FORGET || c.Kind == Kind_ERASE || c.Erase }
 
 // ReadWithdrawn returns the time of an entry, and what it withdraws. It does not decode other
 // commands, so it accepts some entries at which Apply fails.
@@ -85,7 +86,7 @@ func ReadWithdrawn(data []byte) (time int64, w Withdrawn, err error) {
 		return 0, w, err
 	}
 	for _, b := range commands {
-		if !mayBeOfKind(b, Kind_FORGET, Kind_ERASE, Kind_ROTATE_TOKEN, Kind_REVOKE_TOKEN) {
+		if !mayBeOfKind(b, Kind_FORGET, Kind_ERASE, Kind_DELETE_RESOURCE, Kind_ROTATE_TOKEN, Kind_REVOKE_TOKEN) {
 			continue
 		}
 		c, err := CheckCommand(b)
@@ -94,7 +95,7 @@ func ReadWithdrawn(data []byte) (time int64, w Withdrawn, err error) {
 		}
 		if c.Withdraws() {
 			w.Keys = append(w.Keys, Key{Namespace: c.Namespace, Key: c.Key})
-		} else {
+		} else if c.Token != nil {
 			w.Tokens = append(w.Tokens, c.Token.GetId())
 		}
 	}
@@ -158,7 +159,7 @@ func CheckCommand(b []byte) (*Command, error) {
 		return nil, fmt.Errorf("decode command: %w: %w", ErrUndecodable, err)
 	}
 	switch {
-	case c.Kind <= Kind_KIND_NONE || c.Kind > Kind_DELETE_RESOURCE:
+	case c.Kind <= Kind_KIND_NONE || c.Kind > Kind_INDEX_UNIQUE:
 		return nil, fmt.Errorf("decode command: %w: kind %d", ErrUndecodable, c.Kind)
 	case !c.onlyKnown():
 		return nil, fmt.Errorf("decode command: %w: unknown field or value in %v", ErrUndecodable, c.Kind)
@@ -182,6 +183,12 @@ func (c *Command) onlyKnown() bool {
 	}
 	for _, u := range c.Uniques {
 		known = known && len(u.unknownFields) == 0
+	}
+	if c.Step != nil {
+		known = known && len(c.Step.unknownFields) == 0
+		for _, r := range c.Step.Resources {
+			known = known && len(r.unknownFields) == 0
+		}
 	}
 	for _, node := range c.Nodes {
 		known = known && len(node.unknownFields) == 0

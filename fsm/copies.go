@@ -14,6 +14,10 @@ func (t *transaction) mustRemember(c *Command) bool {
 	switch c.Kind {
 	case Kind_FORGET:
 		return true
+	case Kind_ADD_UNIQUE, Kind_REMOVE_UNIQUE:
+		return len(c.RequestId) == requestIDSize
+	case Kind_DELETE_RESOURCE:
+		return c.Erase && len(c.RequestId) == requestIDSize // a copy would find no resource, and fail
 	case Kind_RESOLVE:
 		return c.Retry // it frees the key. Otherwise it records a response, which the state shows
 	case Kind_ADMIT, Kind_DISMISS, Kind_CREATE_TOKEN, Kind_ROTATE_TOKEN, Kind_REVOKE_TOKEN:

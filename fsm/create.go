@@ -2,13 +2,12 @@ package fsm
 
 import (
 	"bytes"
+	"encoding/json/jsontext"
 	"fmt"
-
-	"github.com/onced/onced/fsm/store"
 )
 
 // create applies POST /create, where onced itself stores a resource and no service is involved. It
-// needs no claim: one batch writes the resource, the values of its unique fields (--unique), and the
+// needs no claim: one batch writes the resource, the values of its unique fields (unique.go), and the
 // completed record with the response.
 func (t *transaction) create(c *Command) (*Outcome, error) {
 	s, err := t.slot(c.Namespace, c.Key) // s.rec is the key's record, or nil
@@ -31,12 +30,15 @@ func (t *transaction) create(c *Command) (*Outcome, error) {
 // createFresh runs a create whose key has no record. If another resource has one of its unique
 // values, the recorded response is a 409.
 func (t *transaction) createFresh(s slot, c *Command) (*Outcome, error) {
-	owner, err := t.duplicateOf(c)
+	if c.UniqueVersion != t.meta.UniqueVersion { // c may lack values (unique.go)
+		return &Outcome{Code: Code_OUTDATED}, nil
+	}
+	owner, field, err := t.duplicateOf(c)
 	if err != nil {
 		return nil, err
 	}
 	if owner != "" {
-		s.rec = t.completedRecord(c, duplicateResponse(owner))
+		s.rec = t.completedRecord(c, t.duplicateResponse(owner, field))
 		return &Outcome{Code: Code_CREATED, Record: s.rec}, t.save(s) // the record is created, but no resource
 	}
 	// The resource exists already if c was applied before, and that record has since expired.
@@ -76,32 +78,15 @@ func (t *transaction) completedRecord(c *Command, response *Response) *Record {
 	return rec
 }
 
-// duplicateOf returns the id of another resource that has a unique value of c, or "". The resource
-// of c itself may exist already, and does not count. Nor does a deleted one whose value is left over.
-func (t *transaction) duplicateOf(c *Command) (string, error) {
+// duplicateOf returns the id of another resource that has a unique value of c, and the field of that value, or "".
+// The resource of c itself may exist already, and does not count.
+func (t *transaction) duplicateOf(c *Command) (id, field string, _ error) {
 	for _, u := range c.Uniques {
-		id, err := t.ownerOf(appendUniqueKey(nil, c.Namespace, u))
-		if err != nil {
-			return "", err
-		}
-		if id == "" || id == c.ResourceId {
-			continue
-		}
-		if owner, err := t.batch.Get(appendName(nil, tableResource, c.Namespace, id)); owner != nil || err != nil {
-			return id, err
+		if id, err := holderOf(t.batch, c.Namespace, u); id != "" && id != c.ResourceId || err != nil {
+			return id, u.Field, err
 		}
 	}
-	return "", nil
-}
-
-// ownerOf returns the resource id that is stored under a key of tableUnique, or "".
-func (t *transaction) ownerOf(key []byte) (string, error) {
-	value, err := t.batch.Get(key)
-	if err != nil || value == nil {
-		return "", err
-	}
-	id, err := store.Unseal(Pair{Key: key, Value: value})
-	return string(id), err
+	return "", "", nil
 }
 
 // addResource stores the resource and its unique values. The buffer t.keyBuffer must hold the key of
@@ -115,14 +100,15 @@ func (t *transaction) addResource(c *Command) {
 	t.meta.Resources++
 	for _, u := range c.Uniques {
 		t.keyBuffer = appendUniqueKey(t.keyBuffer[:0], c.Namespace, u)
-		t.value = append(append(t.value[:0], make([]byte, store.HeaderSize)...), c.ResourceId...)
-		store.Seal(t.value, t.keyBuffer) // fills in the header before the id, with a checksum
-		t.batch.Set(t.keyBuffer, t.value)
+		t.setOwner(t.keyBuffer, c.ResourceId)
 	}
 }
 
-// duplicateResponse is the response to a create with a unique value that resource id already has.
-func duplicateResponse(id string) *Response {
-	return refusal("duplicate-resource", "A resource with the same unique field exists",
-		"another resource has the same value of a unique field", fmt.Sprintf(`,"resource_id":"%s"`, id))
+// duplicateResponse is the response to a create with a value that resource id already has in a unique field.
+func (t *transaction) duplicateResponse(id, field string) *Response {
+	members := fmt.Appendf(nil, `,"resource_id":"%s"`, id)
+	if t.meta.FeatureLevel >= UniqueLevel {
+		members, _ = jsontext.AppendQuote(append(members, `,"field":`...), field) // the error only reports replaced bytes
+	}
+	return refusal("duplicate-resource", "A resource with the same unique field exists", "another resource has the same value of a unique field", string(members))
 }

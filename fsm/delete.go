@@ -10,26 +10,30 @@ import "slices"
 //	Mon 13:00  r1 is deleted. Another key can now create a resource with that email
 //	Mon 14:00  a retry of k gets the response of 12:00, and creates nothing
 //	Tue 12:00  k expires, and nothing of r1 is left
+//
+// With Command.Erase, the body is dropped instead, and the retry at 14:00 gets 410.
 
-// deleteResource removes a resource and its unique values. It is OK also if there is no such resource,
-// so a copy of c needs no care.
+// deleteResource removes a resource and its unique values. A plain delete is OK also if there is no such resource,
+// so a copy of c needs no care. An erasing one is not: an earlier delete may have left the body with the key.
 func (t *transaction) deleteResource(c *Command) (*Outcome, error) {
 	key := appendName(nil, tableResource, c.Namespace, c.ResourceId)
 	resource, err := readStored[Resource](t.batch, key)
-	if err != nil || resource == nil {
-		return done(), err
+	switch {
+	case err != nil:
+		return nil, err
+	case resource == nil && c.Erase:
+		return &Outcome{Code: Code_NOT_FOUND}, nil
+	case resource == nil:
+		return done(), nil
+	case c.UniqueVersion != t.meta.UniqueVersion:
+		return &Outcome{Code: Code_OUTDATED}, nil
 	}
 	if err := t.detachRecord(c, resource.Key); err != nil {
 		return nil, err
 	}
-	for _, u := range slices.Concat(resource.Uniques, c.Uniques) {
-		uniqueKey := appendUniqueKey(nil, c.Namespace, u)
-		owner, err := t.ownerOf(uniqueKey)
-		if err != nil {
+	for _, u := range slices.Concat(resource.Uniques, c.Uniques) { // those of its create, and those that a build has added
+		if err := t.unindex(c.Namespace, u, c.ResourceId); err != nil {
 			return nil, err
-		}
-		if owner == c.ResourceId { // if the field was not unique at this create, the value may be another's
-			t.batch.Delete(uniqueKey)
 		}
 	}
 	t.batch.Delete(key)
@@ -48,16 +52,11 @@ func (t *transaction) detachRecord(c *Command, key string) error {
 	case s.rec.GetResourceId() != c.ResourceId: // the key is gone, or was used again
 		return nil
 	}
-	if err := fillBody(t.batch, c.Namespace, s.rec); err != nil {
+	if c.Erase {
+		s.rec.Response = NewDroppedResponse(int(s.rec.Response.GetStatus()), nil)
+	} else if err := fillBody(t.batch, c.Namespace, s.rec); err != nil {
 		return err
 	}
 	s.rec.ResourceId = ""
 	return t.save(s)
-}
-
-// UniqueFields returns the fields of which a namespace has unique values, whatever --unique says today.
-// A resource from below DeleteLevel does not list its values, so the sender of DELETE_RESOURCE computes
-// them for these fields. It takes one seek for each field.
-func (m *Machine) UniqueFields(namespace string) ([]string, error) {
-	return m.namesUnder(appendName(nil, tableUnique, namespace, ""))
 }

@@ -84,6 +84,11 @@ const (
 	Kind_ERASE Kind = 20
 	// From level 8 on: DELETE_RESOURCE removes what CREATE has stored. The key's record stays.
 	Kind_DELETE_RESOURCE Kind = 21
+	// From level 9 on: ADD_UNIQUE and REMOVE_UNIQUE begin to add and to remove a unique field. The leader
+	// completes that with INDEX_UNIQUE. unique.go has the rules.
+	Kind_ADD_UNIQUE    Kind = 22
+	Kind_REMOVE_UNIQUE Kind = 23
+	Kind_INDEX_UNIQUE  Kind = 24
 )
 
 // Enum value maps for Kind.
@@ -111,6 +116,9 @@ var (
 		19: "CANCEL",
 		20: "ERASE",
 		21: "DELETE_RESOURCE",
+		22: "ADD_UNIQUE",
+		23: "REMOVE_UNIQUE",
+		24: "INDEX_UNIQUE",
 	}
 	Kind_value = map[string]int32{
 		"KIND_NONE":       0,
@@ -135,6 +143,9 @@ var (
 		"CANCEL":          19,
 		"ERASE":           20,
 		"DELETE_RESOURCE": 21,
+		"ADD_UNIQUE":      22,
+		"REMOVE_UNIQUE":   23,
+		"INDEX_UNIQUE":    24,
 	}
 )
 
@@ -421,6 +432,65 @@ func (BodyEncoding) EnumDescriptor() ([]byte, []int) {
 	return file_fsm_fsm_proto_rawDescGZIP(), []int{5}
 }
 
+type UniqueState int32
+
+const (
+	UniqueState_UNLISTED UniqueState = 0
+	// The index may lack older resources.
+	UniqueState_BUILDING UniqueState = 1
+	// As BUILDING, but the field was in use before, so nodes hold no request for it.
+	UniqueState_CHECKING UniqueState = 2
+	// The index has every resource.
+	UniqueState_COMPLETE_INDEX UniqueState = 3
+	// The field is no longer enforced, and its entries are being deleted.
+	UniqueState_REMOVING UniqueState = 4
+)
+
+// Enum value maps for UniqueState.
+var (
+	UniqueState_name = map[int32]string{
+		0: "UNLISTED",
+		1: "BUILDING",
+		2: "CHECKING",
+		3: "COMPLETE_INDEX",
+		4: "REMOVING",
+	}
+	UniqueState_value = map[string]int32{
+		"UNLISTED":       0,
+		"BUILDING":       1,
+		"CHECKING":       2,
+		"COMPLETE_INDEX": 3,
+		"REMOVING":       4,
+	}
+)
+
+func (x UniqueState) Enum() *UniqueState {
+	p := new(UniqueState)
+	*p = x
+	return p
+}
+
+func (x UniqueState) String() string {
+	return protoimpl.X.EnumStringOf(x.Descriptor(), protoreflect.EnumNumber(x))
+}
+
+func (UniqueState) Descriptor() protoreflect.EnumDescriptor {
+	return file_fsm_fsm_proto_enumTypes[6].Descriptor()
+}
+
+func (UniqueState) Type() protoreflect.EnumType {
+	return &file_fsm_fsm_proto_enumTypes[6]
+}
+
+func (x UniqueState) Number() protoreflect.EnumNumber {
+	return protoreflect.EnumNumber(x)
+}
+
+// Deprecated: Use UniqueState.Descriptor instead.
+func (UniqueState) EnumDescriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{6}
+}
+
 // Role is what the holder of a token may do.
 type Role int32
 
@@ -461,11 +531,11 @@ func (x Role) String() string {
 }
 
 func (Role) Descriptor() protoreflect.EnumDescriptor {
-	return file_fsm_fsm_proto_enumTypes[6].Descriptor()
+	return file_fsm_fsm_proto_enumTypes[7].Descriptor()
 }
 
 func (Role) Type() protoreflect.EnumType {
-	return &file_fsm_fsm_proto_enumTypes[6]
+	return &file_fsm_fsm_proto_enumTypes[7]
 }
 
 func (x Role) Number() protoreflect.EnumNumber {
@@ -474,7 +544,7 @@ func (x Role) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Role.Descriptor instead.
 func (Role) EnumDescriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{6}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{7}
 }
 
 type Code int32
@@ -506,7 +576,8 @@ const (
 	Code_NOT_BOUND Code = 11
 	// The command is not valid: nothing was changed.
 	Code_REFUSED Code = 12
-	// The claim follows the rules of an earlier level (see Command.level): nothing was changed.
+	// The claim follows the rules of an earlier level (see Command.level), or the command has another
+	// unique_version than the cluster: nothing was changed.
 	Code_OUTDATED Code = 13
 	// This claim was refused, as the caller has made the same purchase under another key. record has
 	// the response. Without a record, nothing was changed: the claim waits for that other request.
@@ -567,11 +638,11 @@ func (x Code) String() string {
 }
 
 func (Code) Descriptor() protoreflect.EnumDescriptor {
-	return file_fsm_fsm_proto_enumTypes[7].Descriptor()
+	return file_fsm_fsm_proto_enumTypes[8].Descriptor()
 }
 
 func (Code) Type() protoreflect.EnumType {
-	return &file_fsm_fsm_proto_enumTypes[7]
+	return &file_fsm_fsm_proto_enumTypes[8]
 }
 
 func (x Code) Number() protoreflect.EnumNumber {
@@ -580,7 +651,7 @@ func (x Code) Number() protoreflect.EnumNumber {
 
 // Deprecated: Use Code.Descriptor instead.
 func (Code) EnumDescriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{7}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{8}
 }
 
 type Header struct {
@@ -785,6 +856,253 @@ func (x *Unique) GetValue() []byte {
 	return nil
 }
 
+// UniqueField is a field of the resources' data whose values must be unique in each namespace.
+type UniqueField struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Name  string                 `protobuf:"bytes,1,opt,name=name,proto3" json:"name,omitempty"`
+	State UniqueState            `protobuf:"varint,2,opt,name=state,proto3,enum=onced.fsm.v1.UniqueState" json:"state,omitempty"`
+	// The key of the store at which the next step begins. Empty if the index is complete.
+	Cursor []byte `protobuf:"bytes,3,opt,name=cursor,proto3" json:"cursor,omitempty"`
+	// How many resources the steps have passed. While the field is removed: how many index entries.
+	Visited int64 `protobuf:"varint,4,opt,name=visited,proto3" json:"visited,omitempty"`
+	// How many entries the field has in the table of duplicates.
+	Duplicates int64 `protobuf:"varint,5,opt,name=duplicates,proto3" json:"duplicates,omitempty"`
+	// When the build began. A later resource was indexed by its create.
+	Since int64 `protobuf:"varint,6,opt,name=since,proto3" json:"since,omitempty"`
+	// The resource at the cursor has too many values, so the build cannot continue.
+	Stuck         bool `protobuf:"varint,7,opt,name=stuck,proto3" json:"stuck,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UniqueField) Reset() {
+	*x = UniqueField{}
+	mi := &file_fsm_fsm_proto_msgTypes[3]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UniqueField) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UniqueField) ProtoMessage() {}
+
+func (x *UniqueField) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[3]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UniqueField.ProtoReflect.Descriptor instead.
+func (*UniqueField) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{3}
+}
+
+func (x *UniqueField) GetName() string {
+	if x != nil {
+		return x.Name
+	}
+	return ""
+}
+
+func (x *UniqueField) GetState() UniqueState {
+	if x != nil {
+		return x.State
+	}
+	return UniqueState_UNLISTED
+}
+
+func (x *UniqueField) GetCursor() []byte {
+	if x != nil {
+		return x.Cursor
+	}
+	return nil
+}
+
+func (x *UniqueField) GetVisited() int64 {
+	if x != nil {
+		return x.Visited
+	}
+	return 0
+}
+
+func (x *UniqueField) GetDuplicates() int64 {
+	if x != nil {
+		return x.Duplicates
+	}
+	return 0
+}
+
+func (x *UniqueField) GetSince() int64 {
+	if x != nil {
+		return x.Since
+	}
+	return 0
+}
+
+func (x *UniqueField) GetStuck() bool {
+	if x != nil {
+		return x.Stuck
+	}
+	return false
+}
+
+// UniqueStep moves the cursor of a UniqueField.
+type UniqueStep struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	Field string                 `protobuf:"bytes,1,opt,name=field,proto3" json:"field,omitempty"`
+	// The cursor before and after the step. An empty to ends the build, or the removal.
+	From    []byte `protobuf:"bytes,2,opt,name=from,proto3" json:"from,omitempty"`
+	To      []byte `protobuf:"bytes,3,opt,name=to,proto3" json:"to,omitempty"`
+	Visited int64  `protobuf:"varint,4,opt,name=visited,proto3" json:"visited,omitempty"`
+	// In a build: the resources in that range that must be indexed.
+	Resources []*ResourceValues `protobuf:"bytes,5,rep,name=resources,proto3" json:"resources,omitempty"`
+	// UniqueField.stuck
+	Stuck         bool `protobuf:"varint,6,opt,name=stuck,proto3" json:"stuck,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *UniqueStep) Reset() {
+	*x = UniqueStep{}
+	mi := &file_fsm_fsm_proto_msgTypes[4]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *UniqueStep) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*UniqueStep) ProtoMessage() {}
+
+func (x *UniqueStep) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[4]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use UniqueStep.ProtoReflect.Descriptor instead.
+func (*UniqueStep) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{4}
+}
+
+func (x *UniqueStep) GetField() string {
+	if x != nil {
+		return x.Field
+	}
+	return ""
+}
+
+func (x *UniqueStep) GetFrom() []byte {
+	if x != nil {
+		return x.From
+	}
+	return nil
+}
+
+func (x *UniqueStep) GetTo() []byte {
+	if x != nil {
+		return x.To
+	}
+	return nil
+}
+
+func (x *UniqueStep) GetVisited() int64 {
+	if x != nil {
+		return x.Visited
+	}
+	return 0
+}
+
+func (x *UniqueStep) GetResources() []*ResourceValues {
+	if x != nil {
+		return x.Resources
+	}
+	return nil
+}
+
+func (x *UniqueStep) GetStuck() bool {
+	if x != nil {
+		return x.Stuck
+	}
+	return false
+}
+
+// ResourceValues has the values of one resource in one field, each as Unique.value.
+type ResourceValues struct {
+	state         protoimpl.MessageState `protogen:"open.v1"`
+	Namespace     string                 `protobuf:"bytes,1,opt,name=namespace,proto3" json:"namespace,omitempty"`
+	Id            string                 `protobuf:"bytes,2,opt,name=id,proto3" json:"id,omitempty"`
+	Values        [][]byte               `protobuf:"bytes,3,rep,name=values,proto3" json:"values,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *ResourceValues) Reset() {
+	*x = ResourceValues{}
+	mi := &file_fsm_fsm_proto_msgTypes[5]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *ResourceValues) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*ResourceValues) ProtoMessage() {}
+
+func (x *ResourceValues) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[5]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use ResourceValues.ProtoReflect.Descriptor instead.
+func (*ResourceValues) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{5}
+}
+
+func (x *ResourceValues) GetNamespace() string {
+	if x != nil {
+		return x.Namespace
+	}
+	return ""
+}
+
+func (x *ResourceValues) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *ResourceValues) GetValues() [][]byte {
+	if x != nil {
+		return x.Values
+	}
+	return nil
+}
+
 type Node struct {
 	state    protoimpl.MessageState `protogen:"open.v1"`
 	Id       string                 `protobuf:"bytes,1,opt,name=id,proto3" json:"id,omitempty"`
@@ -799,7 +1117,7 @@ type Node struct {
 
 func (x *Node) Reset() {
 	*x = Node{}
-	mi := &file_fsm_fsm_proto_msgTypes[3]
+	mi := &file_fsm_fsm_proto_msgTypes[6]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -811,7 +1129,7 @@ func (x *Node) String() string {
 func (*Node) ProtoMessage() {}
 
 func (x *Node) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[3]
+	mi := &file_fsm_fsm_proto_msgTypes[6]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -824,7 +1142,7 @@ func (x *Node) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Node.ProtoReflect.Descriptor instead.
 func (*Node) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{3}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{6}
 }
 
 func (x *Node) GetId() string {
@@ -868,7 +1186,7 @@ type Secret struct {
 
 func (x *Secret) Reset() {
 	*x = Secret{}
-	mi := &file_fsm_fsm_proto_msgTypes[4]
+	mi := &file_fsm_fsm_proto_msgTypes[7]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -880,7 +1198,7 @@ func (x *Secret) String() string {
 func (*Secret) ProtoMessage() {}
 
 func (x *Secret) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[4]
+	mi := &file_fsm_fsm_proto_msgTypes[7]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -893,7 +1211,7 @@ func (x *Secret) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Secret.ProtoReflect.Descriptor instead.
 func (*Secret) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{4}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{7}
 }
 
 func (x *Secret) GetDigest() []byte {
@@ -931,7 +1249,7 @@ type Token struct {
 
 func (x *Token) Reset() {
 	*x = Token{}
-	mi := &file_fsm_fsm_proto_msgTypes[5]
+	mi := &file_fsm_fsm_proto_msgTypes[8]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -943,7 +1261,7 @@ func (x *Token) String() string {
 func (*Token) ProtoMessage() {}
 
 func (x *Token) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[5]
+	mi := &file_fsm_fsm_proto_msgTypes[8]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -956,7 +1274,7 @@ func (x *Token) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Token.ProtoReflect.Descriptor instead.
 func (*Token) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{5}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{8}
 }
 
 func (x *Token) GetId() string {
@@ -1025,7 +1343,7 @@ type Tokens struct {
 
 func (x *Tokens) Reset() {
 	*x = Tokens{}
-	mi := &file_fsm_fsm_proto_msgTypes[6]
+	mi := &file_fsm_fsm_proto_msgTypes[9]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1037,7 +1355,7 @@ func (x *Tokens) String() string {
 func (*Tokens) ProtoMessage() {}
 
 func (x *Tokens) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[6]
+	mi := &file_fsm_fsm_proto_msgTypes[9]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1050,7 +1368,7 @@ func (x *Tokens) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Tokens.ProtoReflect.Descriptor instead.
 func (*Tokens) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{6}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{9}
 }
 
 func (x *Tokens) GetTokens() []*Token {
@@ -1082,7 +1400,7 @@ type Origin struct {
 
 func (x *Origin) Reset() {
 	*x = Origin{}
-	mi := &file_fsm_fsm_proto_msgTypes[7]
+	mi := &file_fsm_fsm_proto_msgTypes[10]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1094,7 +1412,7 @@ func (x *Origin) String() string {
 func (*Origin) ProtoMessage() {}
 
 func (x *Origin) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[7]
+	mi := &file_fsm_fsm_proto_msgTypes[10]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1107,7 +1425,7 @@ func (x *Origin) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Origin.ProtoReflect.Descriptor instead.
 func (*Origin) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{7}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{10}
 }
 
 func (x *Origin) GetRoute() string {
@@ -1170,7 +1488,7 @@ type Subject struct {
 
 func (x *Subject) Reset() {
 	*x = Subject{}
-	mi := &file_fsm_fsm_proto_msgTypes[8]
+	mi := &file_fsm_fsm_proto_msgTypes[11]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1182,7 +1500,7 @@ func (x *Subject) String() string {
 func (*Subject) ProtoMessage() {}
 
 func (x *Subject) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[8]
+	mi := &file_fsm_fsm_proto_msgTypes[11]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1195,7 +1513,7 @@ func (x *Subject) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Subject.ProtoReflect.Descriptor instead.
 func (*Subject) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{8}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{11}
 }
 
 func (x *Subject) GetId() []byte {
@@ -1240,7 +1558,7 @@ type SubjectEntry struct {
 
 func (x *SubjectEntry) Reset() {
 	*x = SubjectEntry{}
-	mi := &file_fsm_fsm_proto_msgTypes[9]
+	mi := &file_fsm_fsm_proto_msgTypes[12]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1252,7 +1570,7 @@ func (x *SubjectEntry) String() string {
 func (*SubjectEntry) ProtoMessage() {}
 
 func (x *SubjectEntry) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[9]
+	mi := &file_fsm_fsm_proto_msgTypes[12]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1265,7 +1583,7 @@ func (x *SubjectEntry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SubjectEntry.ProtoReflect.Descriptor instead.
 func (*SubjectEntry) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{9}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{12}
 }
 
 func (x *SubjectEntry) GetNamespace() string {
@@ -1300,7 +1618,7 @@ type Note struct {
 
 func (x *Note) Reset() {
 	*x = Note{}
-	mi := &file_fsm_fsm_proto_msgTypes[10]
+	mi := &file_fsm_fsm_proto_msgTypes[13]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1312,7 +1630,7 @@ func (x *Note) String() string {
 func (*Note) ProtoMessage() {}
 
 func (x *Note) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[10]
+	mi := &file_fsm_fsm_proto_msgTypes[13]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1325,7 +1643,7 @@ func (x *Note) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Note.ProtoReflect.Descriptor instead.
 func (*Note) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{10}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{13}
 }
 
 func (x *Note) GetText() string {
@@ -1361,7 +1679,7 @@ type Same struct {
 
 func (x *Same) Reset() {
 	*x = Same{}
-	mi := &file_fsm_fsm_proto_msgTypes[11]
+	mi := &file_fsm_fsm_proto_msgTypes[14]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1373,7 +1691,7 @@ func (x *Same) String() string {
 func (*Same) ProtoMessage() {}
 
 func (x *Same) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[11]
+	mi := &file_fsm_fsm_proto_msgTypes[14]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1386,7 +1704,7 @@ func (x *Same) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Same.ProtoReflect.Descriptor instead.
 func (*Same) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{11}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{14}
 }
 
 func (x *Same) GetPurchase() []byte {
@@ -1449,7 +1767,7 @@ type Command struct {
 	Force bool `protobuf:"varint,15,opt,name=force,proto3" json:"force,omitempty"`
 	// CREATE and DELETE_RESOURCE
 	ResourceId string `protobuf:"bytes,16,opt,name=resource_id,json=resourceId,proto3" json:"resource_id,omitempty"`
-	// CREATE. DELETE_RESOURCE: values that the resource may have, if it does not list them itself.
+	// CREATE: the values of the resource in the unique fields. DELETE_RESOURCE: those that it may not list itself.
 	Uniques []*Unique `protobuf:"bytes,17,rep,name=uniques,proto3" json:"uniques,omitempty"`
 	// EXPIRE: how many records and leases it may touch.
 	Limit uint32 `protobuf:"varint,18,opt,name=limit,proto3" json:"limit,omitempty"`
@@ -1492,14 +1810,24 @@ type Command struct {
 	NoPurchase bool `protobuf:"varint,34,opt,name=no_purchase,json=noPurchase,proto3" json:"no_purchase,omitempty"`
 	// NOTE, from level 8 on: the time of the record's note when the outcome check began, or of its
 	// creation if it had none (ask.go).
-	SeenAt        int64 `protobuf:"varint,35,opt,name=seen_at,json=seenAt,proto3" json:"seen_at,omitempty"`
+	SeenAt int64 `protobuf:"varint,35,opt,name=seen_at,json=seenAt,proto3" json:"seen_at,omitempty"`
+	// From level 9 on. ADD_UNIQUE and REMOVE_UNIQUE: one name. The FEATURE_LEVEL that reaches 9: the fields
+	// that any node has enforced until then.
+	UniqueFields []string `protobuf:"bytes,36,rep,name=unique_fields,json=uniqueFields,proto3" json:"unique_fields,omitempty"`
+	// CREATE, DELETE_RESOURCE and INDEX_UNIQUE, from level 9 on: the Meta.unique_version for which the sender
+	// has computed the values.
+	UniqueVersion uint64 `protobuf:"varint,37,opt,name=unique_version,json=uniqueVersion,proto3" json:"unique_version,omitempty"`
+	// INDEX_UNIQUE
+	Step *UniqueStep `protobuf:"bytes,38,opt,name=step,proto3" json:"step,omitempty"`
+	// DELETE_RESOURCE, from level 9 on: also erase the response to the create, whose key is in key.
+	Erase         bool `protobuf:"varint,39,opt,name=erase,proto3" json:"erase,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Command) Reset() {
 	*x = Command{}
-	mi := &file_fsm_fsm_proto_msgTypes[12]
+	mi := &file_fsm_fsm_proto_msgTypes[15]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1511,7 +1839,7 @@ func (x *Command) String() string {
 func (*Command) ProtoMessage() {}
 
 func (x *Command) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[12]
+	mi := &file_fsm_fsm_proto_msgTypes[15]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1524,7 +1852,7 @@ func (x *Command) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Command.ProtoReflect.Descriptor instead.
 func (*Command) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{12}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{15}
 }
 
 func (x *Command) GetKind() Kind {
@@ -1765,6 +2093,34 @@ func (x *Command) GetSeenAt() int64 {
 	return 0
 }
 
+func (x *Command) GetUniqueFields() []string {
+	if x != nil {
+		return x.UniqueFields
+	}
+	return nil
+}
+
+func (x *Command) GetUniqueVersion() uint64 {
+	if x != nil {
+		return x.UniqueVersion
+	}
+	return 0
+}
+
+func (x *Command) GetStep() *UniqueStep {
+	if x != nil {
+		return x.Step
+	}
+	return nil
+}
+
+func (x *Command) GetErase() bool {
+	if x != nil {
+		return x.Erase
+	}
+	return false
+}
+
 // Entry is the payload of one log entry: many commands, applied in order.
 type Entry struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -1778,7 +2134,7 @@ type Entry struct {
 
 func (x *Entry) Reset() {
 	*x = Entry{}
-	mi := &file_fsm_fsm_proto_msgTypes[13]
+	mi := &file_fsm_fsm_proto_msgTypes[16]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1790,7 +2146,7 @@ func (x *Entry) String() string {
 func (*Entry) ProtoMessage() {}
 
 func (x *Entry) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[13]
+	mi := &file_fsm_fsm_proto_msgTypes[16]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1803,7 +2159,7 @@ func (x *Entry) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Entry.ProtoReflect.Descriptor instead.
 func (*Entry) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{13}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{16}
 }
 
 func (x *Entry) GetTime() int64 {
@@ -1874,7 +2230,7 @@ type Record struct {
 
 func (x *Record) Reset() {
 	*x = Record{}
-	mi := &file_fsm_fsm_proto_msgTypes[14]
+	mi := &file_fsm_fsm_proto_msgTypes[17]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -1886,7 +2242,7 @@ func (x *Record) String() string {
 func (*Record) ProtoMessage() {}
 
 func (x *Record) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[14]
+	mi := &file_fsm_fsm_proto_msgTypes[17]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -1899,7 +2255,7 @@ func (x *Record) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Record.ProtoReflect.Descriptor instead.
 func (*Record) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{14}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{17}
 }
 
 func (x *Record) GetState() State {
@@ -2099,7 +2455,7 @@ type Purchase struct {
 
 func (x *Purchase) Reset() {
 	*x = Purchase{}
-	mi := &file_fsm_fsm_proto_msgTypes[15]
+	mi := &file_fsm_fsm_proto_msgTypes[18]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2111,7 +2467,7 @@ func (x *Purchase) String() string {
 func (*Purchase) ProtoMessage() {}
 
 func (x *Purchase) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[15]
+	mi := &file_fsm_fsm_proto_msgTypes[18]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2124,7 +2480,7 @@ func (x *Purchase) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Purchase.ProtoReflect.Descriptor instead.
 func (*Purchase) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{15}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{18}
 }
 
 func (x *Purchase) GetId() []byte {
@@ -2159,7 +2515,7 @@ type SameRequests struct {
 
 func (x *SameRequests) Reset() {
 	*x = SameRequests{}
-	mi := &file_fsm_fsm_proto_msgTypes[16]
+	mi := &file_fsm_fsm_proto_msgTypes[19]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2171,7 +2527,7 @@ func (x *SameRequests) String() string {
 func (*SameRequests) ProtoMessage() {}
 
 func (x *SameRequests) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[16]
+	mi := &file_fsm_fsm_proto_msgTypes[19]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2184,7 +2540,7 @@ func (x *SameRequests) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SameRequests.ProtoReflect.Descriptor instead.
 func (*SameRequests) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{16}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{19}
 }
 
 func (x *SameRequests) GetRequests() []*SameRequest {
@@ -2207,7 +2563,7 @@ type SameRequest struct {
 
 func (x *SameRequest) Reset() {
 	*x = SameRequest{}
-	mi := &file_fsm_fsm_proto_msgTypes[17]
+	mi := &file_fsm_fsm_proto_msgTypes[20]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2219,7 +2575,7 @@ func (x *SameRequest) String() string {
 func (*SameRequest) ProtoMessage() {}
 
 func (x *SameRequest) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[17]
+	mi := &file_fsm_fsm_proto_msgTypes[20]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2232,7 +2588,7 @@ func (x *SameRequest) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use SameRequest.ProtoReflect.Descriptor instead.
 func (*SameRequest) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{17}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{20}
 }
 
 func (x *SameRequest) GetKey() string {
@@ -2272,7 +2628,7 @@ type Resource struct {
 
 func (x *Resource) Reset() {
 	*x = Resource{}
-	mi := &file_fsm_fsm_proto_msgTypes[18]
+	mi := &file_fsm_fsm_proto_msgTypes[21]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2284,7 +2640,7 @@ func (x *Resource) String() string {
 func (*Resource) ProtoMessage() {}
 
 func (x *Resource) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[18]
+	mi := &file_fsm_fsm_proto_msgTypes[21]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2297,7 +2653,7 @@ func (x *Resource) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Resource.ProtoReflect.Descriptor instead.
 func (*Resource) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{18}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{21}
 }
 
 func (x *Resource) GetBody() []byte {
@@ -2353,7 +2709,7 @@ type Done struct {
 
 func (x *Done) Reset() {
 	*x = Done{}
-	mi := &file_fsm_fsm_proto_msgTypes[19]
+	mi := &file_fsm_fsm_proto_msgTypes[22]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2365,7 +2721,7 @@ func (x *Done) String() string {
 func (*Done) ProtoMessage() {}
 
 func (x *Done) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[19]
+	mi := &file_fsm_fsm_proto_msgTypes[22]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2378,7 +2734,7 @@ func (x *Done) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Done.ProtoReflect.Descriptor instead.
 func (*Done) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{19}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{22}
 }
 
 func (x *Done) GetOutcome() *Outcome {
@@ -2416,14 +2772,18 @@ type Meta struct {
 	Blocked int64 `protobuf:"varint,16,opt,name=blocked,proto3" json:"blocked,omitempty"`
 	// Where the search for keys that were blocked before level 2 continues: a key of the store.
 	// Empty: it is complete.
-	UnlistedFrom  []byte `protobuf:"bytes,17,opt,name=unlisted_from,json=unlistedFrom,proto3" json:"unlisted_from,omitempty"`
+	UnlistedFrom []byte `protobuf:"bytes,17,opt,name=unlisted_from,json=unlistedFrom,proto3" json:"unlisted_from,omitempty"`
+	// From level 9 on: the unique fields, sorted by name, and a number that rises whenever one begins or
+	// ceases to be enforced.
+	UniqueFields  []*UniqueField `protobuf:"bytes,18,rep,name=unique_fields,json=uniqueFields,proto3" json:"unique_fields,omitempty"`
+	UniqueVersion uint64         `protobuf:"varint,19,opt,name=unique_version,json=uniqueVersion,proto3" json:"unique_version,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Meta) Reset() {
 	*x = Meta{}
-	mi := &file_fsm_fsm_proto_msgTypes[20]
+	mi := &file_fsm_fsm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2435,7 +2795,7 @@ func (x *Meta) String() string {
 func (*Meta) ProtoMessage() {}
 
 func (x *Meta) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[20]
+	mi := &file_fsm_fsm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2448,7 +2808,7 @@ func (x *Meta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Meta.ProtoReflect.Descriptor instead.
 func (*Meta) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{20}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Meta) GetAppliedIndex() uint64 {
@@ -2556,6 +2916,20 @@ func (x *Meta) GetUnlistedFrom() []byte {
 	return nil
 }
 
+func (x *Meta) GetUniqueFields() []*UniqueField {
+	if x != nil {
+		return x.UniqueFields
+	}
+	return nil
+}
+
+func (x *Meta) GetUniqueVersion() uint64 {
+	if x != nil {
+		return x.UniqueVersion
+	}
+	return 0
+}
+
 type Outcome struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Code  Code                   `protobuf:"varint,1,opt,name=code,proto3,enum=onced.fsm.v1.Code" json:"code,omitempty"`
@@ -2581,7 +2955,7 @@ type Outcome struct {
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_fsm_fsm_proto_msgTypes[21]
+	mi := &file_fsm_fsm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2593,7 +2967,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[21]
+	mi := &file_fsm_fsm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2606,7 +2980,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{21}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Outcome) GetCode() Code {
@@ -2683,7 +3057,29 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\fbody_dropped\x18\a \x01(\bR\vbodyDropped\"4\n" +
 	"\x06Unique\x12\x14\n" +
 	"\x05field\x18\x01 \x01(\tR\x05field\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value\"k\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\"\xd0\x01\n" +
+	"\vUniqueField\x12\x12\n" +
+	"\x04name\x18\x01 \x01(\tR\x04name\x12/\n" +
+	"\x05state\x18\x02 \x01(\x0e2\x19.onced.fsm.v1.UniqueStateR\x05state\x12\x16\n" +
+	"\x06cursor\x18\x03 \x01(\fR\x06cursor\x12\x18\n" +
+	"\avisited\x18\x04 \x01(\x03R\avisited\x12\x1e\n" +
+	"\n" +
+	"duplicates\x18\x05 \x01(\x03R\n" +
+	"duplicates\x12\x14\n" +
+	"\x05since\x18\x06 \x01(\x03R\x05since\x12\x14\n" +
+	"\x05stuck\x18\a \x01(\bR\x05stuck\"\xb2\x01\n" +
+	"\n" +
+	"UniqueStep\x12\x14\n" +
+	"\x05field\x18\x01 \x01(\tR\x05field\x12\x12\n" +
+	"\x04from\x18\x02 \x01(\fR\x04from\x12\x0e\n" +
+	"\x02to\x18\x03 \x01(\fR\x02to\x12\x18\n" +
+	"\avisited\x18\x04 \x01(\x03R\avisited\x12:\n" +
+	"\tresources\x18\x05 \x03(\v2\x1c.onced.fsm.v1.ResourceValuesR\tresources\x12\x14\n" +
+	"\x05stuck\x18\x06 \x01(\bR\x05stuck\"V\n" +
+	"\x0eResourceValues\x12\x1c\n" +
+	"\tnamespace\x18\x01 \x01(\tR\tnamespace\x12\x0e\n" +
+	"\x02id\x18\x02 \x01(\tR\x02id\x12\x16\n" +
+	"\x06values\x18\x03 \x03(\fR\x06values\"k\n" +
 	"\x04Node\x12\x0e\n" +
 	"\x02id\x18\x01 \x01(\tR\x02id\x12\x1b\n" +
 	"\traft_addr\x18\x02 \x01(\tR\braftAddr\x12 \n" +
@@ -2729,7 +3125,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\bpurchase\x18\x01 \x01(\fR\bpurchase\x12\x16\n" +
 	"\x06within\x18\x02 \x01(\x03R\x06within\x12\x16\n" +
 	"\x06refuse\x18\x03 \x01(\bR\x06refuse\x12\x14\n" +
-	"\x05allow\x18\x04 \x01(\tR\x05allow\"\x82\t\n" +
+	"\x05allow\x18\x04 \x01(\tR\x05allow\"\x92\n" +
+	"\n" +
 	"\aCommand\x12&\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x12.onced.fsm.v1.KindR\x04kind\x12\x1d\n" +
 	"\n" +
@@ -2773,7 +3170,11 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x0eother_subjects\x18! \x03(\fR\rotherSubjects\x12\x1f\n" +
 	"\vno_purchase\x18\" \x01(\bR\n" +
 	"noPurchase\x12\x17\n" +
-	"\aseen_at\x18# \x01(\x03R\x06seenAtJ\x04\b\x16\x10\x17\"7\n" +
+	"\aseen_at\x18# \x01(\x03R\x06seenAt\x12#\n" +
+	"\runique_fields\x18$ \x03(\tR\funiqueFields\x12%\n" +
+	"\x0eunique_version\x18% \x01(\x04R\runiqueVersion\x12,\n" +
+	"\x04step\x18& \x01(\v2\x18.onced.fsm.v1.UniqueStepR\x04step\x12\x14\n" +
+	"\x05erase\x18' \x01(\bR\x05eraseJ\x04\b\x16\x10\x17\"7\n" +
 	"\x05Entry\x12\x12\n" +
 	"\x04time\x18\x01 \x01(\x03R\x04time\x12\x1a\n" +
 	"\bcommands\x18\x02 \x03(\fR\bcommands\"\xb4\a\n" +
@@ -2831,7 +3232,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x04Done\x12/\n" +
 	"\aoutcome\x18\x01 \x01(\v2\x15.onced.fsm.v1.OutcomeR\aoutcome\x12\x1d\n" +
 	"\n" +
-	"expires_at\x18\x02 \x01(\x03R\texpiresAtJ\x04\b\x03\x10\x04\"\xf8\x03\n" +
+	"expires_at\x18\x02 \x01(\x03R\texpiresAtJ\x04\b\x03\x10\x04\"\xdf\x04\n" +
 	"\x04Meta\x12#\n" +
 	"\rapplied_index\x18\x01 \x01(\x04R\fappliedIndex\x12!\n" +
 	"\fapplied_term\x18\x02 \x01(\x04R\vappliedTerm\x12$\n" +
@@ -2849,7 +3250,9 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\aunknown\x18\f \x01(\x03R\aunknown\x12\x1c\n" +
 	"\tresources\x18\r \x01(\x03R\tresources\x12\x18\n" +
 	"\ablocked\x18\x10 \x01(\x03R\ablocked\x12#\n" +
-	"\runlisted_from\x18\x11 \x01(\fR\funlistedFromJ\x04\b\x0e\x10\x0fJ\x04\b\x0f\x10\x10\"\xfc\x01\n" +
+	"\runlisted_from\x18\x11 \x01(\fR\funlistedFrom\x12>\n" +
+	"\runique_fields\x18\x12 \x03(\v2\x19.onced.fsm.v1.UniqueFieldR\funiqueFields\x12%\n" +
+	"\x0eunique_version\x18\x13 \x01(\x04R\runiqueVersionJ\x04\b\x0e\x10\x0fJ\x04\b\x0f\x10\x10\"\xfc\x01\n" +
 	"\aOutcome\x12&\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x12.onced.fsm.v1.CodeR\x04code\x12,\n" +
 	"\x06record\x18\x02 \x01(\v2\x14.onced.fsm.v1.RecordR\x06record\x12\x1a\n" +
@@ -2858,7 +3261,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x06reason\x18\x05 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05count\x18\x06 \x01(\rR\x05count\x12\x16\n" +
 	"\x06former\x18\a \x01(\bR\x06former\x12%\n" +
-	"\x0erestored_fence\x18\b \x01(\x04R\rrestoredFence*\xac\x02\n" +
+	"\x0erestored_fence\x18\b \x01(\x04R\rrestoredFence*\xe1\x02\n" +
 	"\x04Kind\x12\r\n" +
 	"\tKIND_NONE\x10\x00\x12\t\n" +
 	"\x05CLAIM\x10\x01\x12\t\n" +
@@ -2886,7 +3289,11 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\n" +
 	"\x06CANCEL\x10\x13\x12\t\n" +
 	"\x05ERASE\x10\x14\x12\x13\n" +
-	"\x0fDELETE_RESOURCE\x10\x15*V\n" +
+	"\x0fDELETE_RESOURCE\x10\x15\x12\x0e\n" +
+	"\n" +
+	"ADD_UNIQUE\x10\x16\x12\x11\n" +
+	"\rREMOVE_UNIQUE\x10\x17\x12\x10\n" +
+	"\fINDEX_UNIQUE\x10\x18*V\n" +
 	"\aSurface\x12\x10\n" +
 	"\fSURFACE_NONE\x10\x00\x12\x10\n" +
 	"\fSURFACE_KEYS\x10\x01\x12\x12\n" +
@@ -2908,7 +3315,13 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\fAS_CANCELLED\x10\x02*&\n" +
 	"\fBodyEncoding\x12\f\n" +
 	"\bIDENTITY\x10\x00\x12\b\n" +
-	"\x04ZSTD\x10\x01*I\n" +
+	"\x04ZSTD\x10\x01*Y\n" +
+	"\vUniqueState\x12\f\n" +
+	"\bUNLISTED\x10\x00\x12\f\n" +
+	"\bBUILDING\x10\x01\x12\f\n" +
+	"\bCHECKING\x10\x02\x12\x12\n" +
+	"\x0eCOMPLETE_INDEX\x10\x03\x12\f\n" +
+	"\bREMOVING\x10\x04*I\n" +
 	"\x04Role\x12\r\n" +
 	"\tROLE_NONE\x10\x00\x12\n" +
 	"\n" +
@@ -2949,78 +3362,86 @@ func file_fsm_fsm_proto_rawDescGZIP() []byte {
 	return file_fsm_fsm_proto_rawDescData
 }
 
-var file_fsm_fsm_proto_enumTypes = make([]protoimpl.EnumInfo, 8)
-var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 22)
+var file_fsm_fsm_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
+var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
 var file_fsm_fsm_proto_goTypes = []any{
-	(Kind)(0),            // 0: onced.fsm.v1.Kind
-	(Surface)(0),         // 1: onced.fsm.v1.Surface
-	(OnLapse)(0),         // 2: onced.fsm.v1.OnLapse
-	(State)(0),           // 3: onced.fsm.v1.State
-	(Withheld)(0),        // 4: onced.fsm.v1.Withheld
-	(BodyEncoding)(0),    // 5: onced.fsm.v1.BodyEncoding
-	(Role)(0),            // 6: onced.fsm.v1.Role
-	(Code)(0),            // 7: onced.fsm.v1.Code
-	(*Header)(nil),       // 8: onced.fsm.v1.Header
-	(*Response)(nil),     // 9: onced.fsm.v1.Response
-	(*Unique)(nil),       // 10: onced.fsm.v1.Unique
-	(*Node)(nil),         // 11: onced.fsm.v1.Node
-	(*Secret)(nil),       // 12: onced.fsm.v1.Secret
-	(*Token)(nil),        // 13: onced.fsm.v1.Token
-	(*Tokens)(nil),       // 14: onced.fsm.v1.Tokens
-	(*Origin)(nil),       // 15: onced.fsm.v1.Origin
-	(*Subject)(nil),      // 16: onced.fsm.v1.Subject
-	(*SubjectEntry)(nil), // 17: onced.fsm.v1.SubjectEntry
-	(*Note)(nil),         // 18: onced.fsm.v1.Note
-	(*Same)(nil),         // 19: onced.fsm.v1.Same
-	(*Command)(nil),      // 20: onced.fsm.v1.Command
-	(*Entry)(nil),        // 21: onced.fsm.v1.Entry
-	(*Record)(nil),       // 22: onced.fsm.v1.Record
-	(*Purchase)(nil),     // 23: onced.fsm.v1.Purchase
-	(*SameRequests)(nil), // 24: onced.fsm.v1.SameRequests
-	(*SameRequest)(nil),  // 25: onced.fsm.v1.SameRequest
-	(*Resource)(nil),     // 26: onced.fsm.v1.Resource
-	(*Done)(nil),         // 27: onced.fsm.v1.Done
-	(*Meta)(nil),         // 28: onced.fsm.v1.Meta
-	(*Outcome)(nil),      // 29: onced.fsm.v1.Outcome
+	(Kind)(0),              // 0: onced.fsm.v1.Kind
+	(Surface)(0),           // 1: onced.fsm.v1.Surface
+	(OnLapse)(0),           // 2: onced.fsm.v1.OnLapse
+	(State)(0),             // 3: onced.fsm.v1.State
+	(Withheld)(0),          // 4: onced.fsm.v1.Withheld
+	(BodyEncoding)(0),      // 5: onced.fsm.v1.BodyEncoding
+	(UniqueState)(0),       // 6: onced.fsm.v1.UniqueState
+	(Role)(0),              // 7: onced.fsm.v1.Role
+	(Code)(0),              // 8: onced.fsm.v1.Code
+	(*Header)(nil),         // 9: onced.fsm.v1.Header
+	(*Response)(nil),       // 10: onced.fsm.v1.Response
+	(*Unique)(nil),         // 11: onced.fsm.v1.Unique
+	(*UniqueField)(nil),    // 12: onced.fsm.v1.UniqueField
+	(*UniqueStep)(nil),     // 13: onced.fsm.v1.UniqueStep
+	(*ResourceValues)(nil), // 14: onced.fsm.v1.ResourceValues
+	(*Node)(nil),           // 15: onced.fsm.v1.Node
+	(*Secret)(nil),         // 16: onced.fsm.v1.Secret
+	(*Token)(nil),          // 17: onced.fsm.v1.Token
+	(*Tokens)(nil),         // 18: onced.fsm.v1.Tokens
+	(*Origin)(nil),         // 19: onced.fsm.v1.Origin
+	(*Subject)(nil),        // 20: onced.fsm.v1.Subject
+	(*SubjectEntry)(nil),   // 21: onced.fsm.v1.SubjectEntry
+	(*Note)(nil),           // 22: onced.fsm.v1.Note
+	(*Same)(nil),           // 23: onced.fsm.v1.Same
+	(*Command)(nil),        // 24: onced.fsm.v1.Command
+	(*Entry)(nil),          // 25: onced.fsm.v1.Entry
+	(*Record)(nil),         // 26: onced.fsm.v1.Record
+	(*Purchase)(nil),       // 27: onced.fsm.v1.Purchase
+	(*SameRequests)(nil),   // 28: onced.fsm.v1.SameRequests
+	(*SameRequest)(nil),    // 29: onced.fsm.v1.SameRequest
+	(*Resource)(nil),       // 30: onced.fsm.v1.Resource
+	(*Done)(nil),           // 31: onced.fsm.v1.Done
+	(*Meta)(nil),           // 32: onced.fsm.v1.Meta
+	(*Outcome)(nil),        // 33: onced.fsm.v1.Outcome
 }
 var file_fsm_fsm_proto_depIdxs = []int32{
-	8,  // 0: onced.fsm.v1.Response.headers:type_name -> onced.fsm.v1.Header
+	9,  // 0: onced.fsm.v1.Response.headers:type_name -> onced.fsm.v1.Header
 	5,  // 1: onced.fsm.v1.Response.encoding:type_name -> onced.fsm.v1.BodyEncoding
-	6,  // 2: onced.fsm.v1.Token.role:type_name -> onced.fsm.v1.Role
-	12, // 3: onced.fsm.v1.Token.secrets:type_name -> onced.fsm.v1.Secret
-	13, // 4: onced.fsm.v1.Tokens.tokens:type_name -> onced.fsm.v1.Token
-	8,  // 5: onced.fsm.v1.Origin.repeat:type_name -> onced.fsm.v1.Header
-	0,  // 6: onced.fsm.v1.Command.kind:type_name -> onced.fsm.v1.Kind
-	1,  // 7: onced.fsm.v1.Command.surface:type_name -> onced.fsm.v1.Surface
-	2,  // 8: onced.fsm.v1.Command.on_lapse:type_name -> onced.fsm.v1.OnLapse
-	9,  // 9: onced.fsm.v1.Command.response:type_name -> onced.fsm.v1.Response
-	10, // 10: onced.fsm.v1.Command.uniques:type_name -> onced.fsm.v1.Unique
-	11, // 11: onced.fsm.v1.Command.nodes:type_name -> onced.fsm.v1.Node
-	13, // 12: onced.fsm.v1.Command.token:type_name -> onced.fsm.v1.Token
-	15, // 13: onced.fsm.v1.Command.origin:type_name -> onced.fsm.v1.Origin
-	19, // 14: onced.fsm.v1.Command.same:type_name -> onced.fsm.v1.Same
-	16, // 15: onced.fsm.v1.Command.subject:type_name -> onced.fsm.v1.Subject
-	3,  // 16: onced.fsm.v1.Record.state:type_name -> onced.fsm.v1.State
-	1,  // 17: onced.fsm.v1.Record.surface:type_name -> onced.fsm.v1.Surface
-	2,  // 18: onced.fsm.v1.Record.on_lapse:type_name -> onced.fsm.v1.OnLapse
-	9,  // 19: onced.fsm.v1.Record.response:type_name -> onced.fsm.v1.Response
-	15, // 20: onced.fsm.v1.Record.origin:type_name -> onced.fsm.v1.Origin
-	18, // 21: onced.fsm.v1.Record.note:type_name -> onced.fsm.v1.Note
-	23, // 22: onced.fsm.v1.Record.purchase:type_name -> onced.fsm.v1.Purchase
-	4,  // 23: onced.fsm.v1.Record.withheld:type_name -> onced.fsm.v1.Withheld
-	16, // 24: onced.fsm.v1.Record.subject:type_name -> onced.fsm.v1.Subject
-	25, // 25: onced.fsm.v1.SameRequests.requests:type_name -> onced.fsm.v1.SameRequest
-	5,  // 26: onced.fsm.v1.Resource.encoding:type_name -> onced.fsm.v1.BodyEncoding
-	10, // 27: onced.fsm.v1.Resource.uniques:type_name -> onced.fsm.v1.Unique
-	29, // 28: onced.fsm.v1.Done.outcome:type_name -> onced.fsm.v1.Outcome
-	11, // 29: onced.fsm.v1.Meta.nodes:type_name -> onced.fsm.v1.Node
-	7,  // 30: onced.fsm.v1.Outcome.code:type_name -> onced.fsm.v1.Code
-	22, // 31: onced.fsm.v1.Outcome.record:type_name -> onced.fsm.v1.Record
-	32, // [32:32] is the sub-list for method output_type
-	32, // [32:32] is the sub-list for method input_type
-	32, // [32:32] is the sub-list for extension type_name
-	32, // [32:32] is the sub-list for extension extendee
-	0,  // [0:32] is the sub-list for field type_name
+	6,  // 2: onced.fsm.v1.UniqueField.state:type_name -> onced.fsm.v1.UniqueState
+	14, // 3: onced.fsm.v1.UniqueStep.resources:type_name -> onced.fsm.v1.ResourceValues
+	7,  // 4: onced.fsm.v1.Token.role:type_name -> onced.fsm.v1.Role
+	16, // 5: onced.fsm.v1.Token.secrets:type_name -> onced.fsm.v1.Secret
+	17, // 6: onced.fsm.v1.Tokens.tokens:type_name -> onced.fsm.v1.Token
+	9,  // 7: onced.fsm.v1.Origin.repeat:type_name -> onced.fsm.v1.Header
+	0,  // 8: onced.fsm.v1.Command.kind:type_name -> onced.fsm.v1.Kind
+	1,  // 9: onced.fsm.v1.Command.surface:type_name -> onced.fsm.v1.Surface
+	2,  // 10: onced.fsm.v1.Command.on_lapse:type_name -> onced.fsm.v1.OnLapse
+	10, // 11: onced.fsm.v1.Command.response:type_name -> onced.fsm.v1.Response
+	11, // 12: onced.fsm.v1.Command.uniques:type_name -> onced.fsm.v1.Unique
+	15, // 13: onced.fsm.v1.Command.nodes:type_name -> onced.fsm.v1.Node
+	17, // 14: onced.fsm.v1.Command.token:type_name -> onced.fsm.v1.Token
+	19, // 15: onced.fsm.v1.Command.origin:type_name -> onced.fsm.v1.Origin
+	23, // 16: onced.fsm.v1.Command.same:type_name -> onced.fsm.v1.Same
+	20, // 17: onced.fsm.v1.Command.subject:type_name -> onced.fsm.v1.Subject
+	13, // 18: onced.fsm.v1.Command.step:type_name -> onced.fsm.v1.UniqueStep
+	3,  // 19: onced.fsm.v1.Record.state:type_name -> onced.fsm.v1.State
+	1,  // 20: onced.fsm.v1.Record.surface:type_name -> onced.fsm.v1.Surface
+	2,  // 21: onced.fsm.v1.Record.on_lapse:type_name -> onced.fsm.v1.OnLapse
+	10, // 22: onced.fsm.v1.Record.response:type_name -> onced.fsm.v1.Response
+	19, // 23: onced.fsm.v1.Record.origin:type_name -> onced.fsm.v1.Origin
+	22, // 24: onced.fsm.v1.Record.note:type_name -> onced.fsm.v1.Note
+	27, // 25: onced.fsm.v1.Record.purchase:type_name -> onced.fsm.v1.Purchase
+	4,  // 26: onced.fsm.v1.Record.withheld:type_name -> onced.fsm.v1.Withheld
+	20, // 27: onced.fsm.v1.Record.subject:type_name -> onced.fsm.v1.Subject
+	29, // 28: onced.fsm.v1.SameRequests.requests:type_name -> onced.fsm.v1.SameRequest
+	5,  // 29: onced.fsm.v1.Resource.encoding:type_name -> onced.fsm.v1.BodyEncoding
+	11, // 30: onced.fsm.v1.Resource.uniques:type_name -> onced.fsm.v1.Unique
+	33, // 31: onced.fsm.v1.Done.outcome:type_name -> onced.fsm.v1.Outcome
+	15, // 32: onced.fsm.v1.Meta.nodes:type_name -> onced.fsm.v1.Node
+	12, // 33: onced.fsm.v1.Meta.unique_fields:type_name -> onced.fsm.v1.UniqueField
+	8,  // 34: onced.fsm.v1.Outcome.code:type_name -> onced.fsm.v1.Code
+	26, // 35: onced.fsm.v1.Outcome.record:type_name -> onced.fsm.v1.Record
+	36, // [36:36] is the sub-list for method output_type
+	36, // [36:36] is the sub-list for method input_type
+	36, // [36:36] is the sub-list for extension type_name
+	36, // [36:36] is the sub-list for extension extendee
+	0,  // [0:36] is the sub-list for field type_name
 }
 
 func init() { file_fsm_fsm_proto_init() }
@@ -3033,8 +3454,8 @@ func file_fsm_fsm_proto_init() {
 		File: protoimpl.DescBuilder{
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsm_fsm_proto_rawDesc), len(file_fsm_fsm_proto_rawDesc)),
-			NumEnums:      8,
-			NumMessages:   22,
+			NumEnums:      9,
+			NumMessages:   25,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

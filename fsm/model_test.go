@@ -304,6 +304,9 @@ func (m *model) begin(c *Command, place string, x *modelRecord) string {
 		for _, u := range c.Uniques {
 			if id := m.uniques[u.Field+string(u.Value)]; id != "" && id != c.ResourceId {
 				answer = &Response{Status: 409, Body: []byte(duplicateBody(id))}
+				if m.level >= UniqueLevel {
+					answer.Body = fmt.Appendf(answer.Body[:len(answer.Body)-1], `,"field":%q}`, u.Field)
+				}
 				break
 			}
 		}

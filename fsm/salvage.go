@@ -69,13 +69,11 @@ func NewSalvage(into Store, readable iter.Seq2[Pair, error]) (*Salvage, error) {
 			resources++
 			name := splitName(p.Key)
 			for _, u := range x.Uniques { // their entries in tableUnique may be lost
-				key, owner := appendUniqueKey(nil, name.Namespace, u), append(make([]byte, store.HeaderSize), name.Key...)
-				store.Seal(owner, key)
-				t.batch.Set(key, owner)
+				t.setOwner(appendUniqueKey(nil, name.Namespace, u), name.Key)
 			}
 		case *Done:
 			t.setDue(x.ExpiresAt, p.Key, nil)
-		case nil, *Record: // nil: the due index or the table of blocked keys
+		case nil, *Record: // nil: the due index, or the table of blocked keys or of duplicates
 			return nil
 		}
 		t.batch.Set(p.Key, p.Value)
@@ -255,6 +253,9 @@ func (s *Salvage) Finish() (Loss, error) {
 		if err := t.save(slot); err != nil {
 			return Loss{}, err
 		}
+	}
+	if err := t.recheckUniqueFields(); err != nil {
+		return Loss{}, err
 	}
 	return s.loss, t.commit()
 }

@@ -20,13 +20,14 @@ const (
 	tableTokens   = 'a' // all access tokens: nothing → Tokens
 	tableBlocked  = 'b' // lists the blocked keys: namespace, key → nothing
 	tableDue      = 'd' // lists what expires next: time, its key in the store → nothing, or a size (standalone.go)
+	tableExtra    = 'e' // the further resources that have a value of tableUnique: field, namespace, hash of the value, id → nothing
 	tableMeta     = 'm' // time, nodes and counters of the cluster: nothing → Meta
 	tableResource = 'o' // what POST /create has made: namespace, id → Resource
 	tablePurchase = 'p' // finds one order that was sent under two keys (same.go): namespace, its hash → SameRequests
 	tableRecord   = 'r' // what became of each key: namespace, key → Record
 	tableSubject  = 's' // finds a record after its caller has renewed a JWT (subject.go): caller, key, perhaps a fingerprint → SubjectEntry
 	tableDone     = 't' // answers a command that is sent twice (copies.go): request id → Done
-	tableUnique   = 'u' // enforces --unique: namespace, field, hash of its value → resource id
+	tableUnique   = 'u' // the index of the unique fields (unique_index.go): namespace, field, hash of its value → resource id
 )
 
 var (
@@ -77,6 +78,27 @@ func appendUniqueKey(b []byte, namespace string, u *Unique) []byte {
 	b = appendName(b, tableUnique, namespace, u.Field)
 	b = append(b, 0)
 	return append(b, u.Value...)
+}
+
+// extraRange returns the range of a field's keys in tableExtra.
+func extraRange(field string) (from, to []byte) {
+	from = appendName(nil, tableExtra, field, "")
+	return from, append(bytes.Clone(from[:len(from)-1]), 1) // 1 comes after the NUL
+}
+
+// extraKey returns the key in tableExtra for a resource with the value u. With an empty id, it is the prefix of all such keys.
+func extraKey(namespace string, u *Unique, id string) []byte {
+	return slices.Concat(appendName(nil, tableExtra, u.Field, namespace), []byte{0}, u.Value, []byte(id))
+}
+
+// splitExtraKey is the inverse of extraKey.
+func splitExtraKey(key []byte) (namespace string, u *Unique, id string, ok bool) {
+	field, rest, _ := bytes.Cut(key[1:], []byte{0})
+	name, rest, _ := bytes.Cut(rest, []byte{0})
+	if len(rest) <= digestSize {
+		return "", nil, "", false
+	}
+	return string(name), &Unique{Field: string(field), Value: bytes.Clone(rest[:digestSize])}, string(rest[digestSize:]), true
 }
 
 // appendDueKey appends the key that says in the due index (tableDue) when target expires. Times are
@@ -133,7 +155,7 @@ func openAs[T any](p Pair) (*T, error) {
 }
 
 // openStored checks and decodes a stored value of any table, and returns its message. For tableUnique
-// it returns the resource id as bytes. For tableDue and tableBlocked, whose keys alone are state, nil.
+// it returns the resource id as bytes. For tableDue, tableBlocked and tableExtra, whose keys alone are state, nil.
 func openStored(p Pair) (any, error) {
 	if len(p.Key) == 0 {
 		return nil, store.Corrupt(p.Key, "a key is empty")
@@ -156,7 +178,7 @@ func openStored(p Pair) (any, error) {
 		m = new(SubjectEntry)
 	case tableUnique:
 		return store.Unseal(p)
-	case tableDue, tableBlocked:
+	case tableDue, tableBlocked, tableExtra:
 		return nil, nil
 	default:
 		return nil, store.Corrupt(p.Key, "there is no such table")

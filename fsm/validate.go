@@ -1,6 +1,7 @@
 package fsm
 
 import (
+	"bytes"
 	"cmp"
 	"slices"
 	"strings"
@@ -41,8 +42,12 @@ const (
 // each kind of command, and each field.
 func (c *Command) mistake() string {
 	switch c.Kind {
-	case Kind_EXPIRE, Kind_FEATURE_LEVEL:
+	case Kind_EXPIRE:
 		return ""
+	case Kind_FEATURE_LEVEL, Kind_ADD_UNIQUE, Kind_REMOVE_UNIQUE:
+		return c.mistakeInUniqueFields()
+	case Kind_INDEX_UNIQUE:
+		return c.Step.mistake()
 	case Kind_READ:
 		if c.Key == "" {
 			return ""
@@ -148,8 +153,30 @@ func (c *Command) mistakeInResource() string {
 		return "the resource id is not 1 to 64 letters, digits, '-' or '_'"
 	}
 	for _, u := range c.Uniques {
-		if u.Field == "" || strings.IndexByte(u.Field, 0) >= 0 || len(u.Value) != digestSize {
+		if !isFieldName(u.Field) || len(u.Value) != digestSize {
 			return "a unique field is a name without NUL and 32 bytes"
+		}
+	}
+	return ""
+}
+
+func (c *Command) mistakeInUniqueFields() string {
+	switch {
+	case c.Kind != Kind_FEATURE_LEVEL && len(c.UniqueFields) != 1:
+		return "it names not one field"
+	case slices.ContainsFunc(c.UniqueFields, func(name string) bool { return !isFieldName(name) }):
+		return "a unique field is a name without NUL"
+	}
+	return ""
+}
+
+func (s *UniqueStep) mistake() string {
+	if len(s.GetFrom()) == 0 || len(s.To) > 0 && bytes.Compare(s.From, s.To) > 0 {
+		return "a step goes forward from a cursor"
+	}
+	for _, r := range s.Resources {
+		if !isNamespace(r.Namespace) || !isResourceID(r.Id) || slices.ContainsFunc(r.Values, func(v []byte) bool { return len(v) != digestSize }) {
+			return "a resource of a step has a namespace, an id, and values of 32 bytes"
 		}
 	}
 	return ""
@@ -229,6 +256,8 @@ func (n *Node) mistake() string {
 func isNamespace(s string) bool {
 	return s != "" && len(s) <= maxName && strings.IndexByte(s, 0) < 0
 }
+
+func isFieldName(s string) bool { return s != "" && strings.IndexByte(s, 0) < 0 }
 
 func isKey(s string) bool {
 	notVisible := func(r rune) bool { return r < 0x21 || r > 0x7e }

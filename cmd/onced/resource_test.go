@@ -25,8 +25,10 @@ type resourceRig struct {
 }
 
 func newResourceRig(t *testing.T) *resourceRig {
-	node := inprocess.Start(t, inprocess.Configs(t, 1))[0]
-	r := &resourceRig{T: t, node: node, api: api.New(api.Config{Cluster: node, Unique: []string{"email"}})}
+	configs := inprocess.Configs(t, 1)
+	configs[0].Unique = []string{"email"}
+	node := inprocess.Start(t, configs)[0]
+	r := &resourceRig{T: t, node: node, api: api.New(api.Config{Cluster: node})}
 	r.addr = r.listen(r.api.ServeHTTP)
 	return r
 }

@@ -82,7 +82,6 @@ func (c *serveCmd) Run(s *console.Session) error {
 	if health != nil {
 		defer health.Close()
 	}
-	go warnOfLateUnique(s.Ctx, node, c.Unique, log)
 	audit := wire.NewAudit(logging.New(s.Stderr, "json", slog.LevelInfo).With("node", c.NodeID))
 	proxy := &gatewayServer{} // without --upstream it stays empty, and does nothing
 	if gatewayListener != nil {
@@ -176,7 +175,7 @@ func (c *serveCmd) serve(ctx context.Context, server *link.Server, proxy *gatewa
 		c.drain(context.WithoutCancel(ctx), server, proxy, node, log)
 	case err := <-node.Fatal():
 		fault = fmt.Errorf("node %s cannot continue: %w", c.NodeID, err)
-		if errors.Is(err, fsm.ErrLaterRelease) {
+		if errors.Is(err, fsm.ErrLaterRelease) || errors.Is(err, cluster.ErrUnknownField) {
 			fault = &settingsError{fault}
 		}
 		server.Close()

@@ -35,7 +35,7 @@ type serveCmd struct {
 	OpenMetrics  bool   `group:"TLS:" help:"Serve /metrics without authentication, for a Prometheus server that cannot send a token."`
 
 	Lease   time.Duration `group:"Keys and limits:" default:"30s" help:"Default lease duration of a key claimed through the key API: 100ms to 1h. The claim expires after this time unless the client renews it. Gateway requests use --gateway-lease instead."`
-	Unique  []string      `group:"Keys and limits:" placeholder:"NAME" help:"Fields that must be unique per namespace among the resources stored with POST /create, such as \"email\" or \"cards.0.id\". Use the same list on every node."`
+	Unique  []string      `group:"Keys and limits:" placeholder:"NAME" help:"Fields to add to the cluster's unique fields, such as \"email\" or \"tickets.seat\". No two resources of a namespace may share a value. Until a new field is built, this node delays creates that have it. Omitting the flag removes nothing: see \"onced unique\"."`
 	MaxBody int64         `group:"Keys and limits:" type:"size" default:"1MiB" help:"Maximum size of a request body sent to the node's API: 1KiB to 16MiB. Requests from gateways are exempt."`
 
 	GatewayAddr string   `group:"Gateway:" aliases:"listen" placeholder:"HOST:PORT" help:"Address on which the built-in gateway accepts client requests. Requires --upstream. Default: 127.0.0.1:9001."`
@@ -109,6 +109,7 @@ func (c *serveCmd) clusterConfig(certificates *cert.Keeper, log *slog.Logger, me
 	}
 	node.RequestTimeout, node.Settings, node.Version, node.Log, node.Metrics = c.ReqTimeout, c.sharedSettings(), version, log, metrics
 	node.UnsafeForUpgrade = c.newlyObeyedVariables()
+	node.Unique, node.DoubtfulUnique = c.Unique, c.doubtfulUnique()
 	return node
 }
 
@@ -151,7 +152,7 @@ func (c *serveCmd) knownNames() []string {
 
 func (c *serveCmd) apiConfig(node *cluster.Node, certificates *cert.Keeper, audit *wire.Audit, log *slog.Logger, metrics *prometheus.Registry) api.Config {
 	return api.Config{
-		Cluster: node, NewKeys: node.NewKeys(), TTL: c.Default.TTL, Lease: c.Lease, Unique: c.Unique,
+		Cluster: node, NewKeys: node.NewKeys(), TTL: c.Default.TTL, Lease: c.Lease,
 		MaxBody: c.MaxBody, MaxWait: c.MaxWait, MaxInFlight: c.MaxInFlight, MaxInFlightPerNamespace: c.MaxInFlightPerNamespace, MaxWaiters: c.MaxWaiters,
 		IsOperator: certificates.IsOperator, Closed: c.TLS != "" && !c.TLSMigration, OpenMetrics: c.OpenMetrics, Names: c.knownNames(), Audit: audit,
 		Metrics: metrics, Log: log, AccessLog: c.AccessLog,

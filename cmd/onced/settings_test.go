@@ -196,7 +196,7 @@ func TestTheVariablesOfTheOtherCommandAreNoMisspellings(t *testing.T) {
 
 func TestAListInBracketsIsReported(t *testing.T) {
 	everyWay(t, "unique", `["email","phone"]`, func(t *testing.T, c serveCmd, err error) {
-		if _, wrong := c.judge(c.mistakes()); err != nil || wrong == nil || !strings.Contains(wrong.Error(), `--unique "[\"email\"" is read as`) {
+		if _, wrong := c.judge(c.mistakes()); err != nil || wrong == nil || !strings.Contains(wrong.Error(), `--unique "[\"email\"": it is read as`) {
 			t.Errorf("got %v, %v", err, wrong)
 		}
 	})

@@ -218,7 +218,7 @@ func quoted(s string) []byte {
 func EncodeJSON(v any) ([]byte, error) {
 	var b bytes.Buffer
 	// Go 1.27's encoder would escape U+2028 in JSON text. Beside half of a surrogate pair, that changes the
-	// fingerprint (wire.AppendCanonical), so a retry from a rebuilt program would get key-reused.
+	// fingerprint (jsonbody.AppendCanonical), so a retry from a rebuilt program would get key-reused.
 	if text, ok := v.(json.RawMessage); ok && json.Compact(&b, text) == nil {
 		return b.Bytes(), nil
 	}

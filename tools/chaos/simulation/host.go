@@ -139,6 +139,7 @@ func (h *host) startLoading(extra time.Duration) error {
 		NodeID: h.id, DataDir: h.name, RaftAddr: h.addr, HTTPAddr: h.name + ":80", Peers: h.peers, Join: h.join, AwaitBootstrap: w.setup.awaitsBootstrap,
 		SnapshotEntries: w.setup.snapshotEntries, SnapshotInterval: 300 * time.Millisecond, TrailingLogs: w.setup.trailingEntries,
 		RequestTimeout: cmp.Or(w.requestTimeout, requestTimeout), Profile: w.profile, Log: w.log, Clock: h.clock.now, Platform: platform{h.disk, proc},
+		Unique: []string{"email"},
 	}
 	w.mu.Unlock()
 	node, err := cluster.Open(context.Background(), cfg)
@@ -147,7 +148,7 @@ func (h *host) startLoading(extra time.Duration) error {
 	}
 	proc.node = node
 	proc.handler = api.New(api.Config{
-		Cluster: w.o.Plant.wrap(node), Unique: []string{"email"}, TTL: longTTL, Log: w.log, NewID: w.newID,
+		Cluster: w.o.Plant.wrap(node), TTL: longTTL, Log: w.log, NewID: w.newID,
 	})
 	h.mu.Lock()
 	h.process = proc

@@ -117,12 +117,12 @@ func start(ctx context.Context, dir string, to *history.Writer, clock func() his
 	}
 	n.upstream = load.StartUpstream(upstreamListener, to, clock)
 	n.cluster, err = cluster.Open(ctx, cluster.Config{
-		NodeID: nodeID, DataDir: filepath.Join(dir, nodeID), RaftAddr: raft, HTTPAddr: apiListener.Addr().String(), Log: log,
+		NodeID: nodeID, DataDir: filepath.Join(dir, nodeID), RaftAddr: raft, HTTPAddr: apiListener.Addr().String(), Unique: []string{"email"}, Log: log,
 	})
 	if err != nil {
 		return n, fmt.Errorf("open node: %w", err)
 	}
-	handler := api.New(api.Config{Cluster: n.cluster, TTL: ttl, Unique: []string{"email"}, Log: log})
+	handler := api.New(api.Config{Cluster: n.cluster, TTL: ttl, Log: log})
 	n.api = serve(apiListener, api.NewHTTPServer(handler))
 	n.proxy, err = gateway.New(gateway.Config{
 		Cluster: n.cluster, Upstreams: []*url.URL{{Scheme: "http", Host: upstreamListener.Addr().String()}}, Routes: load.Routes(), Log: log,

@@ -44,10 +44,11 @@ func newID() string {
 func withRig(t *testing.T, test func(*testing.T, *rig), change ...func(*cluster.Config)) {
 	virtual.Test(t, func(t *testing.T) {
 		configs := inprocess.Configs(t, 1)
+		configs[0].Unique = []string{"email"}
 		for _, f := range change {
 			f(&configs[0])
 		}
-		node := api.New(api.Config{Cluster: inprocess.Start(t, configs)[0], Unique: []string{"email"}, TTL: ttl, MaxBody: 1 << 10, NewID: newID})
+		node := api.New(api.Config{Cluster: inprocess.Start(t, configs)[0], TTL: ttl, MaxBody: 1 << 10, NewID: newID})
 		r := &rig{t: t}
 		r.server = virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 			if req.Header.Get(link.OfferHeader) != "" {

@@ -1,0 +1,141 @@
+package api
+
+import (
+	"encoding/base64"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/wire"
+)
+
+// This file serves /v1/unique, where operators manage the cluster's unique fields. GET /v1/cluster shows their states.
+
+// MaxUniqueFields is how many fields a cluster may have. Each costs every create a pass over its data.
+const MaxUniqueFields = 64
+
+// addUnique serves POST /v1/unique. It responds with the field's status as soon as the build has begun.
+func (s *server) addUnique(x *exchange) error {
+	f := s.readFields(x)
+	field, force := f.text("field", ""), f.flag("force", false)
+	if err := f.end(); err != nil {
+		return err
+	}
+	x.target = field
+	if names := s.cluster.UniqueFields().Names(); !slices.Contains(names, field) {
+		if err := s.checkNewField(field, force, len(names)); err != nil {
+			return err
+		}
+	}
+	o, err := s.cluster.Propose(x.context(), &fsm.Command{Kind: fsm.Kind_ADD_UNIQUE, UniqueFields: []string{field}})
+	if err == nil {
+		err = s.cluster.ReadBarrier(x.context())
+	}
+	if err != nil {
+		return fmt.Errorf("add unique field: %w", err)
+	}
+	all := cluster.UniqueStatusOf(s.cluster.Meta())
+	i := slices.IndexFunc(all, func(u cluster.UniqueStatus) bool { return u.Field == field })
+	if o.Code != fsm.Code_OK || i < 0 {
+		return wire.Conflict.With(fmt.Sprintf("the field %q is being removed: add it again once `onced status` no longer lists it", field))
+	}
+	return x.sendValue(http.StatusAccepted, all[i])
+}
+
+// checkNewField refuses a name that would not match what its author meant. fields is how many the cluster has.
+func (s *server) checkNewField(name string, force bool, fields int) error {
+	switch {
+	case name == "":
+		return wrong("field", `send the path of the field inside data, such as "email" or "tickets.seat"`)
+	case len(name) > 255 || !utf8.ValidString(name) || strings.ContainsFunc(name, unicode.IsControl):
+		return wrongValue("field", name, "use up to 255 bytes of UTF-8, without control characters")
+	case fields >= MaxUniqueFields:
+		return wire.Conflict.With(fmt.Sprintf("the cluster has %d unique fields, and allows %d: remove one first", fields, MaxUniqueFields))
+	}
+	why := wire.UniqueMistake(name)
+	if why == "" || force {
+		return nil
+	}
+	if used, err := s.cluster.HasEntries(name); used || err != nil {
+		return err
+	}
+	return wrongValue("field", name, why+`. If a member really has this name, add it with --force, or "force":true`)
+}
+
+// removeUnique serves DELETE /v1/unique/{field}. The field is no longer enforced, and its entries go in the background.
+func (s *server) removeUnique(x *exchange) error {
+	if s.cluster.UniqueFields().Shared() && s.cluster.Meta().UniqueField(x.target) == nil {
+		return s.unknownField(x.target)
+	}
+	o, err := s.cluster.RemoveUnique(x.context(), x.target)
+	switch {
+	case err != nil:
+		return fmt.Errorf("remove unique field: %w", err)
+	case o.Code != fsm.Code_OK:
+		return s.unknownField(x.target)
+	}
+	return x.finish(nil)
+}
+
+func (s *server) unknownField(name string) error {
+	return wire.NotFound.With(fmt.Sprintf("%.100q is no unique field: %s", name, knownFields(s.cluster.UniqueFields())))
+}
+
+// knownFields is the advice for a request with an unknown field.
+func knownFields(fields cluster.UniqueFields) string {
+	if names := fields.Names(); len(names) > 0 {
+		return "use one of the unique fields: " + strings.Join(names, ", ")
+	}
+	return "the cluster has none. Add one with `onced unique add FIELD`"
+}
+
+// listDuplicates serves GET /v1/unique/{field}/duplicates: the resources from before the field was unique that
+// share a value with another. The list is final only once the field is complete, so the page has the field's state.
+func (s *server) listDuplicates(x *exchange) error {
+	limit, err := x.limit()
+	if err != nil {
+		return err
+	}
+	after, err := base64.RawURLEncoding.DecodeString(x.query.Get("after"))
+	if err != nil || len(after) > 0 && !slices.Contains(after, 0) { // a NUL ends the namespace of each cursor
+		return wrongValue("after", x.query.Get("after"), "use the field next of the previous page, or leave after out for the first page")
+	}
+	if !s.cluster.UniqueFields().Shared() {
+		return wire.Conflict.With("duplicates are listed once every node runs this release: upgrade the others first")
+	}
+	meta := s.cluster.Meta()
+	if !meta.UniqueField(x.target).Enforced() {
+		return s.unknownField(x.target)
+	}
+	listed, more, err := s.cluster.Duplicates(x.target, after, limit)
+	if err != nil {
+		return fmt.Errorf("list duplicates: %w", err)
+	}
+	page := DuplicatePage{Duplicates: []Duplicate{}, Complete: meta.UniqueField(x.target).State == fsm.UniqueState_COMPLETE_INDEX}
+	for _, d := range listed {
+		page.Duplicates = append(page.Duplicates, Duplicate{d.Namespace, d.ID, d.Of})
+	}
+	if more {
+		page.Next = base64.RawURLEncoding.EncodeToString(listed[len(listed)-1].Cursor)
+	}
+	return x.sendValue(http.StatusOK, page)
+}
+
+// DuplicatePage is a response of GET /v1/unique/{field}/duplicates.
+type DuplicatePage struct {
+	Duplicates []Duplicate `json:"duplicates"`
+	Complete   bool        `json:"complete"` // otherwise the build may find more
+	Next       string      `json:"next,omitempty"`
+}
+
+// Duplicate is a resource that has a unique value of another one.
+type Duplicate struct {
+	Namespace string `json:"namespace"`
+	ID        string `json:"id"`
+	Of        string `json:"duplicate_of"`
+}

@@ -1,0 +1,184 @@
+package cluster
+
+import (
+	"context"
+	"crypto/sha256"
+	"encoding/json/jsontext"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/jsonbody"
+)
+
+// This file says which unique fields apply to a request at this node. fsm/unique.go has the cluster's list,
+// unique_flags.go brings this node's --unique onto it, and unique_build.go builds the indexes.
+
+// UniqueFields are the unique fields at one moment. A command gets its values and its version from the same one.
+type UniqueFields struct {
+	Meta  *fsm.Meta
+	Flags []string // Config.Unique
+}
+
+// UniqueFields returns the unique fields as this node has them now.
+func (n *Node) UniqueFields() UniqueFields { return UniqueFields{n.state.Meta(), n.cfg.Unique} }
+
+// Version is for Command.UniqueVersion.
+func (u UniqueFields) Version() uint64 { return u.Meta.UniqueVersion }
+
+// Shared reports whether the cluster has a list. During an upgrade from 0.18.0, each node enforces its own flags.
+func (u UniqueFields) Shared() bool { return u.Meta.FeatureLevel >= fsm.UniqueLevel }
+
+// Names returns the fields that the cluster enforces, and those of this node's flags, sorted.
+func (u UniqueFields) Names() []string {
+	names := slices.Clone(u.Flags)
+	for _, f := range u.Meta.UniqueFields {
+		if f.Enforced() {
+			names = append(names, f.Name)
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// AddedAfter returns the Names whose values a resource may not list itself, because its create did not know them.
+func (u UniqueFields) AddedAfter(r *fsm.Resource) []string {
+	return slices.DeleteFunc(u.Names(), func(name string) bool { return u.Meta.UniqueField(name).Precedes(r) })
+}
+
+// Trusted reports whether a value counts as free if the index of a field lacks it.
+func (u UniqueFields) Trusted(field string) bool {
+	state := u.Meta.UniqueField(field).GetState()
+	return !u.Shared() || state == fsm.UniqueState_COMPLETE_INDEX || state == fsm.UniqueState_CHECKING
+}
+
+// Awaited returns the field for which a create with these values must wait, or "". A node promises that for the
+// fields of its own flags only, so that `onced unique add` delays no request.
+func (u UniqueFields) Awaited(values []*fsm.Unique) string {
+	for _, v := range values {
+		if !u.Trusted(v.Field) && slices.Contains(u.Flags, v.Field) {
+			return v.Field
+		}
+	}
+	return ""
+}
+
+// ErrIndexing says that a request needs the index of a unique field, which is not complete yet. Nothing was stored.
+var ErrIndexing = errors.New("the index of a unique field is not complete yet")
+
+// maxHold is how long a request waits for a build. That covers some 10,000 resources.
+const maxHold = time.Second
+
+// AwaitUnique waits until a field is Trusted, or is no longer a unique field. After maxHold it returns ErrIndexing.
+func (n *Node) AwaitUnique(ctx context.Context, field string) error {
+	ctx, cancel := context.WithTimeout(ctx, maxHold)
+	defer cancel()
+	u := n.UniqueFields()
+	for range every(ctx, 20*time.Millisecond) {
+		if u = n.UniqueFields(); u.Trusted(field) || !slices.Contains(u.Names(), field) {
+			return nil
+		}
+	}
+	progress := "has yet to be added"
+	if f := u.Meta.UniqueField(field); f.Enforced() {
+		progress = fmt.Sprintf("covers %d of %d resources", min(f.Visited, u.Meta.Resources), u.Meta.Resources)
+	}
+	return fmt.Errorf("%w: %q %s", ErrIndexing, field, progress)
+}
+
+// UniquesOf returns the distinct values that the data of a resource has in these fields. It returns
+// fsm.ErrTooManyValues if they are more than limit. Creates, deletes, searches and builds all use it.
+func UniquesOf(data jsontext.Value, fields []string, limit int) (uniques []*fsm.Unique, _ error) {
+	for _, field := range fields {
+		seen := map[[sha256.Size]byte]bool{}
+		err := jsonbody.EachAt(data, field, func(value jsontext.Value) error {
+			u, err := UniqueOf(field, value)
+			if err != nil || seen[[sha256.Size]byte(u.Value)] { // no create is accepted with a value that has no canonical form
+				return nil
+			}
+			if len(uniques) == limit {
+				return fsm.ErrTooManyValues
+			}
+			seen[[sha256.Size]byte(u.Value)], uniques = true, append(uniques, u)
+			return nil
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	return uniques, nil
+}
+
+// UniqueOf returns the index entry for one value of a field. Two values are equal if their canonical JSON is.
+func UniqueOf(field string, value jsontext.Value) (*fsm.Unique, error) {
+	canonical, err := jsonbody.AppendCanonical(nil, value, jsonbody.Exact)
+	sum := sha256.Sum256(canonical)
+	return &fsm.Unique{Field: field, Value: sum[:]}, err
+}
+
+// StoredUniques returns the values of a stored resource in one field, or fsm.ErrTooManyValues if no build indexes so many.
+func StoredUniques(r *fsm.Resource, field string) (uniques []*fsm.Unique, _ error) {
+	body, err := r.Plain()
+	if err != nil {
+		return nil, err
+	}
+	err = jsonbody.EachAt(body, "data", func(data jsontext.Value) (err error) { // the body is that of the create's response
+		uniques, err = UniquesOf(data, []string{field}, fsm.MaxIndexedValues)
+		return err
+	})
+	return uniques, err
+}
+
+// Holders returns the ids of the resources that may have a unique value.
+func (n *Node) Holders(namespace string, u *fsm.Unique) ([]string, error) {
+	return n.read(func(m *fsm.Machine) ([]string, error) { return m.Holders(namespace, u) })
+}
+
+// HasEntries reports whether the index has any value of a field.
+func (n *Node) HasEntries(field string) (bool, error) {
+	return n.read(func(m *fsm.Machine) (bool, error) { return m.HasEntries(field) })
+}
+
+// Duplicates returns a page of the resources that share a value of a field with another one, and whether there are more.
+func (n *Node) Duplicates(field string, after []byte, limit int) ([]fsm.Duplicate, bool, error) {
+	return n.readPage(func(m *fsm.Machine) ([]fsm.Duplicate, bool, error) { return m.Duplicates(field, after, limit) })
+}
+
+// UniqueStatus is a unique field in the status of the cluster.
+type UniqueStatus struct {
+	Field string `json:"field"`
+	State string `json:"state"` // building, checking, complete or removing
+	// Indexed is how many resources the index covers. While the field is removed, it counts the index entries that were passed.
+	Indexed    int64 `json:"indexed"`
+	Duplicates int64 `json:"duplicates"`
+	// StuckAt is a resource with more than fsm.MaxIndexedValues values. The build continues once it is deleted.
+	StuckAt *ResourceName `json:"stuck_at,omitempty"`
+}
+
+// ResourceName identifies a resource among those of all namespaces.
+type ResourceName struct {
+	Namespace string `json:"namespace"`
+	ID        string `json:"id"`
+}
+
+var uniqueStates = map[fsm.UniqueState]string{
+	fsm.UniqueState_BUILDING: "building", fsm.UniqueState_CHECKING: "checking", fsm.UniqueState_COMPLETE_INDEX: "complete", fsm.UniqueState_REMOVING: "removing",
+}
+
+// UniqueStatusOf returns the cluster's unique fields, sorted by name.
+func UniqueStatusOf(meta *fsm.Meta) []UniqueStatus {
+	all := []UniqueStatus{}
+	for _, f := range meta.UniqueFields {
+		s := UniqueStatus{Field: f.Name, State: uniqueStates[f.State], Indexed: f.Visited, Duplicates: f.Duplicates}
+		if f.State == fsm.UniqueState_COMPLETE_INDEX {
+			s.Indexed = meta.Resources
+		}
+		if resource, stuck := f.StuckAt(); stuck {
+			s.StuckAt = &ResourceName{resource.Namespace, resource.Key}
+		}
+		all = append(all, s)
+	}
+	return all
+}

@@ -1,0 +1,74 @@
+package cluster
+
+import (
+	"context"
+	"runtime"
+	"time"
+
+	"github.com/onced/onced/fsm"
+)
+
+// stepTime ends a step of a build early. Every node reads the step's resources again, and later entries wait for that.
+const stepTime = 20 * time.Millisecond
+
+// keepIndexing builds and removes the indexes of unique fields (fsm/unique_step.go), while this node leads. The
+// fields take turns. On an idle cluster one step follows the other. While keys arrive, the steps get a quarter of the time.
+func (d *duties) keepIndexing(ctx context.Context) {
+	for pause := time.Duration(0); sleep(ctx, pause); {
+		startedAt, meta := time.Now(), d.state.Meta()
+		pause = checkInterval
+		moved := false
+		for _, f := range meta.UniqueFields {
+			waitsForSpace := f.Enforced() && d.quota.full.Load()
+			if len(f.Cursor) > 0 && meta.Bound() && !waitsForSpace && d.step(ctx, f.Name) {
+				moved = true
+			}
+		}
+		switch {
+		case !moved:
+		case d.state.Meta().Fence == meta.Fence: // each new key takes one fencing token
+			pause = 0
+			runtime.Gosched() // with a fast disk, nothing in this loop blocks (package yield)
+		default:
+			pause = min(3*time.Since(startedAt), maxSweepPause)
+		}
+	}
+}
+
+// step commits the next step of a field, and reports whether it was applied.
+func (d *duties) step(ctx context.Context, field string) bool {
+	startedAt := time.Now()
+	c, err := d.state.Read(func(m *fsm.Machine) (*fsm.Command, error) {
+		return m.NextUniqueStep(field, fsm.StepReader{
+			Size: d.cfg.UniqueStep, TimeIsUp: func() bool { return time.Since(startedAt) >= stepTime }, ValuesOf: StoredUniques,
+		})
+	})
+	if err != nil {
+		if _, ok := d.indexingLogs.Allow(time.Now()); ok {
+			d.log.Error("the build of a unique field cannot continue", "field", field, "err", err)
+		}
+		return false
+	}
+	if c == nil {
+		return false
+	}
+	if o, err := d.committer.apply(ctx, c); err != nil || o.Code != fsm.Code_OK {
+		return false
+	}
+	d.logStep(field)
+	return true
+}
+
+// logStep logs the end of the work on a field.
+func (d *duties) logStep(field string) {
+	f := d.state.Meta().UniqueField(field)
+	switch resource, stuck := f.StuckAt(); {
+	case stuck:
+		d.log.Error("the build of a unique field is stuck at a resource with too many values: delete that resource, or remove the field",
+			"field", field, "namespace", resource.LoggedNamespace(), "resource", resource.Key, "limit", fsm.MaxIndexedValues)
+	case f == nil:
+		d.log.Info("a unique field is removed", "field", field)
+	case f.State == fsm.UniqueState_COMPLETE_INDEX:
+		d.log.Info("a unique field is complete", "field", field, "duplicates", f.Duplicates)
+	}
+}

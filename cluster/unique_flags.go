@@ -1,0 +1,83 @@
+package cluster
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/onced/onced/fsm"
+)
+
+// A node's --unique adds fields to the cluster's list, and keeps them there. Leaving the flag out removes nothing.
+
+// ErrUnknownField stops a node with a name of Config.DoubtfulUnique that the cluster has never used.
+var ErrUnknownField = errors.New("the cluster has no such unique field")
+
+// errVetting is why such a node is not ready until it knows that.
+var errVetting = errors.New("this node has yet to learn whether the cluster has the fields of its --unique")
+
+// keepFlagsListed adds the fields of this node's flags whenever the cluster lacks them.
+func (n *Node) keepFlagsListed() {
+	if err := n.vetFlags(); err != nil {
+		if n.context.Err() == nil {
+			n.fail(err)
+		}
+		return
+	}
+	n.vetting.Store(false)
+	for range every(n.context, checkInterval) {
+		for _, name := range n.cfg.Unique {
+			if u := n.UniqueFields(); u.Shared() && u.Meta.Bound() && u.Meta.UniqueField(name) == nil {
+				_, _ = n.Propose(n.context, &fsm.Command{Kind: fsm.Kind_ADD_UNIQUE, UniqueFields: []string{name}}) // the next round shows a failure
+			}
+		}
+	}
+}
+
+// vetFlags fails for a doubtful name, unless the cluster lists it, or has index entries under it. It refuses
+// a name only after this node has caught up: a node that has just joined or crashed may lack either.
+func (n *Node) vetFlags() error {
+	for _, name := range slices.Sorted(maps.Keys(n.cfg.DoubtfulUnique)) {
+		for caughtUp := false; ; caughtUp = n.ReadBarrier(n.context) == nil {
+			known, err := n.knowsField(name)
+			if known {
+				break
+			}
+			if err == nil && caughtUp {
+				return fmt.Errorf("%w: %w", ErrUnknownField, n.cfg.DoubtfulUnique[name])
+			}
+			if err := n.backOff(n.context, 2, nil); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (n *Node) knowsField(name string) (bool, error) {
+	if n.state.Meta().UniqueField(name).Enforced() {
+		return true, nil
+	}
+	return n.HasEntries(name)
+}
+
+// RemoveUnique begins to remove a unique field. It returns ErrConflict while a responding node has the field in its
+// flags, as that node would add it again.
+func (n *Node) RemoveUnique(ctx context.Context, field string) (*fsm.Outcome, error) {
+	if err := n.committer.awaitLevel(ctx, fsm.UniqueLevel); err != nil {
+		return nil, err
+	}
+	for _, node := range n.state.Meta().Nodes {
+		flags := n.cfg.Unique
+		if node.Id != n.cfg.NodeID {
+			answer, _ := n.pinger.ping(ctx, node.Id, ping{})
+			flags = answer.Unique
+		}
+		if slices.Contains(flags, field) {
+			return nil, fmt.Errorf("%w: %s runs with --unique %s, and would add it again: restart every node without that field first", ErrConflict, node.Id, field)
+		}
+	}
+	return n.Propose(ctx, &fsm.Command{Kind: fsm.Kind_REMOVE_UNIQUE, UniqueFields: []string{field}})
+}

@@ -1,0 +1,178 @@
+package fsm
+
+import (
+	"bytes"
+	"fmt"
+	"slices"
+
+	"github.com/onced/onced/fsm/store"
+)
+
+// The index of the unique fields has two tables. tableUnique names one resource for each value: its owner. A
+// build may find more resources with that value, from before the field was unique. These duplicates are in
+// tableExtra, and keep the value taken. For example, r1, r2 and r3 have the same e-mail address:
+//
+//	                 tableUnique   tableExtra
+//	after the build  r1            r2, r3
+//	r1 is deleted    r2            r3
+//	r3 is deleted    r2
+//	r2 is deleted                  the address is free
+//
+// An entry of tableUnique from below UniqueLevel can outlive its resource. It then counts as absent.
+
+// index adds a value of a resource, as its owner or as a duplicate. It changes nothing if the index has it already.
+func (t *transaction) index(f *UniqueField, namespace string, u *Unique, id string) error {
+	holder, err := holderOf(t.batch, namespace, u)
+	if err != nil || holder == id {
+		return err
+	}
+	if holder == "" {
+		t.setOwner(appendUniqueKey(nil, namespace, u), id)
+		return nil
+	}
+	key := extraKey(namespace, u, id)
+	listed, err := t.batch.Get(key)
+	if err == nil && listed == nil {
+		t.batch.Set(key, nil)
+		f.Duplicates++
+	}
+	return err
+}
+
+// unindex removes a value of a resource, if the index has it. A duplicate takes the place of an owner.
+func (t *transaction) unindex(namespace string, u *Unique, id string) error {
+	key := appendUniqueKey(nil, namespace, u)
+	owner, err := ownerOf(t.batch, key)
+	if err != nil {
+		return err
+	}
+	f := t.meta.UniqueField(u.Field)
+	if owner != id {
+		return t.dropExtra(f, extraKey(namespace, u, id))
+	}
+	heir := ""
+	if f.GetDuplicates() > 0 { // saves a scan
+		if heir, err = firstExtra(t.batch, namespace, u); err != nil {
+			return err
+		}
+	}
+	if heir == "" {
+		t.batch.Delete(key)
+		return nil
+	}
+	t.setOwner(key, heir)
+	return t.dropExtra(f, extraKey(namespace, u, heir))
+}
+
+// dropExtra deletes a key of tableExtra, if it is there. A field that is being removed counts no duplicates, and leaves that to its steps.
+func (t *transaction) dropExtra(f *UniqueField, key []byte) error {
+	if f.GetDuplicates() == 0 {
+		return nil
+	}
+	listed, err := t.batch.Get(key)
+	if listed != nil {
+		t.batch.Delete(key)
+		f.Duplicates--
+	}
+	return err
+}
+
+// setOwner stores a resource id under a key of tableUnique.
+func (t *transaction) setOwner(key []byte, id string) {
+	t.value = append(append(t.value[:0], make([]byte, store.HeaderSize)...), id...)
+	store.Seal(t.value, key) // fills in the header before the id, with a checksum
+	t.batch.Set(key, t.value)
+}
+
+// ownerOf returns the resource id that is stored under a key of tableUnique, or "".
+func ownerOf(from store.Reader, key []byte) (string, error) {
+	value, err := from.Get(key)
+	if err != nil || value == nil {
+		return "", err
+	}
+	id, err := store.Unseal(Pair{Key: key, Value: value})
+	return string(id), err
+}
+
+// firstExtra returns the lowest id among the duplicates with a value, or "".
+func firstExtra(from store.Reader, namespace string, u *Unique) (string, error) {
+	prefix := extraKey(namespace, u, "")
+	for p, err := range from.Scan(prefix, extraKey(namespace, u, "\xff")) {
+		if err != nil {
+			return "", err
+		}
+		return string(p.Key[len(prefix):]), nil
+	}
+	return "", nil
+}
+
+// holderOf returns the id of a resource that has a value, or "" if the value is free.
+func holderOf(from store.Reader, namespace string, u *Unique) (string, error) {
+	owner, err := ownerOf(from, appendUniqueKey(nil, namespace, u))
+	if err != nil || owner == "" {
+		return "", err
+	}
+	if resource, err := from.Get(appendName(nil, tableResource, namespace, owner)); resource != nil || err != nil {
+		return owner, err
+	}
+	return firstExtra(from, namespace, u)
+}
+
+// Holders returns the ids that the index has for a value: the owner, and the first duplicate. They are only
+// candidates: a resource may be gone, and release 0.1.0 stored the owner of 1.000000000000000001 under 1.
+func (m *Machine) Holders(namespace string, u *Unique) (ids []string, err error) {
+	var owner, extra string
+	if m.Meta().UniqueField(u.Field).GetDuplicates() > 0 { // first, as a delete may make it the owner meanwhile
+		extra, err = firstExtra(m.store, namespace, u)
+	}
+	if err == nil {
+		owner, err = ownerOf(m.store, appendUniqueKey(nil, namespace, u))
+	}
+	if err != nil {
+		return nil, fmt.Errorf("look up unique value: %w", err)
+	}
+	return slices.DeleteFunc([]string{owner, extra}, func(id string) bool { return id == "" }), nil
+}
+
+// Duplicate is a resource that shares a unique value with another one. One that shares several values is listed for each.
+type Duplicate struct {
+	Namespace, ID string
+	Of            string // the id of the value's owner
+	Cursor        []byte // continues the list after this element
+}
+
+// Duplicates returns up to limit duplicates in a field, and whether there are more. after is the last Cursor of the page before.
+func (m *Machine) Duplicates(field string, after []byte, limit int) (listed []Duplicate, more bool, _ error) {
+	prefix, to := extraRange(field)
+	for p, err := range m.store.Scan(slices.Concat(prefix, after, []byte{0}), to) {
+		if err != nil {
+			return nil, false, fmt.Errorf("list duplicates: %w", err)
+		}
+		if len(listed) == limit {
+			return listed, true, nil
+		}
+		namespace, u, id, ok := splitExtraKey(p.Key)
+		if !ok {
+			return nil, false, store.Corrupt(p.Key, "a duplicate names no resource")
+		}
+		holder, err := holderOf(m.store, namespace, u)
+		if err != nil {
+			return nil, false, fmt.Errorf("list duplicates: %w", err)
+		}
+		if holder != id && holder != "" { // otherwise a delete has just resolved it
+			listed = append(listed, Duplicate{namespace, id, holder, bytes.Clone(p.Key[len(prefix):])})
+		}
+	}
+	return listed, false, nil
+}
+
+// HasEntries reports whether the index has a value of a field. It takes two seeks for each namespace with unique values.
+func (m *Machine) HasEntries(field string) (bool, error) {
+	namespaces, err := m.namesUnder([]byte{tableUnique})
+	for _, namespace := range namespaces {
+		for _, err := range m.store.Scan(appendName(nil, tableUnique, namespace, field+"\x00"), appendName(nil, tableUnique, namespace, field+"\x01")) {
+			return err == nil, err
+		}
+	}
+	return false, err
+}
