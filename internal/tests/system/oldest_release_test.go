@@ -55,7 +55,7 @@ func upgradeAllAtOnce(t *testing.T, r released.Release) {
 	}
 	oldService := startService(func() (string, error) { return r.Build(source) })
 
-	ofService := map[string]string{} // its responses, by key
+	ofService := map[string]string{} // its responses, by key. Each names the process that ran it.
 	for _, s := range oddlySpelt {
 		g.ask(0, s, s.name).wantsFirst(http.StatusCreated, "run 1 of "+s.name)
 		ran := g.ask(service, s, "service-"+s.name)
@@ -88,7 +88,7 @@ func upgradeAllAtOnce(t *testing.T, r released.Release) {
 		for i := range sidecar + 1 {
 			g.ask(i, s, s.name).wantsReplay(http.StatusCreated, "run 1 of "+s.name)
 		}
-		g.ask(service, s, "service-"+s.name).wantsReplay(http.StatusCreated, ofService["service-"+s.name])
+		g.ask(service, s, "service-"+s.name).wants(http.StatusCreated, ofService["service-"+s.name])
 	}
 	if hits := g.up.hits(""); len(hits) != len(oddlySpelt) {
 		t.Errorf("the upstream got %v", hits)

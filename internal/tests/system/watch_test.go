@@ -28,7 +28,7 @@ func (c *processes) call(i int, method, path, body string, headers ...string) an
 	for h := 0; h < len(headers); h += 2 {
 		r.Header.Add(headers[h], headers[h+1])
 	}
-	res, err := client.Do(r)
+	res, err := c.client.Do(r)
 	if err != nil {
 		c.t.Fatal(err)
 	}
