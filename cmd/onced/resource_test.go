@@ -91,12 +91,32 @@ func TestAResourceIsManagedByCommands(t *testing.T) {
 	r.succeeds("delete "+id+shop, "Nothing was deleted")
 }
 
+func TestADeleteCanErase(t *testing.T) {
+	r := newResourceRig(t)
+	create := func(key string) string {
+		var resource struct{ ID string }
+		if err := json.Unmarshal([]byte(r.succeeds("create "+key+" --data @- --namespace shop", "")), &resource); err != nil {
+			t.Fatal(err)
+		}
+		return resource.ID
+	}
+	id := create("erased")
+	r.fails("delete --erase "+id, `"shop"`)
+	r.fails("delete --erase erased --namespace shop", id)
+	r.succeeds("delete --erase "+id+" --namespace shop", "")
+	r.fails("create erased --data @- --namespace shop", "response-not-kept")
+
+	id = create("deleted")
+	r.succeeds("delete "+id+" --namespace shop", "")
+	r.fails("delete --erase "+id+" --namespace shop", "onced key erase")
+}
+
 func TestAReplayedConflictIsMarked(t *testing.T) {
 	r := newResourceRig(t)
 	r.succeeds("create first --data @-", "")
 	for _, replayed := range []bool{false, true} {
 		_, _, err := r.run("create second --data @-")
-		if said := fmt.Sprint(err); !strings.HasPrefix(said, "duplicate-resource: ") || strings.Contains(said, "an earlier request") != replayed {
+		if said := fmt.Sprint(err); !strings.HasPrefix(said, "duplicate-resource: ") || !strings.Contains(said, `the field is "email"`) || strings.Contains(said, "an earlier request") != replayed {
 			t.Errorf("replayed: %v, error: %v", replayed, err)
 		}
 	}

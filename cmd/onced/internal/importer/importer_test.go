@@ -158,7 +158,7 @@ func TestSuccessMeansThatEveryRecordIsStoredNow(t *testing.T) {
 		r.run(true, "Namespace: default", lines(ann))
 		r.run(true, "the input is empty", lines(""))
 		r.run(false, "1 duplicate", lines(twin))
-		if o := r.outcomes[0]; o.ID != "" || o.DuplicateOf != id {
+		if o := r.outcomes[0]; o.ID != "" || o.DuplicateOf != id || o.Field != "email" || !strings.Contains(r.said, `the unique field "email" was taken by `+id) {
 			t.Errorf("the duplicate of %s is %+v", id, o)
 		}
 		if err := r.Cluster.own.small.DeleteResource(t.Context(), id); err != nil {
