@@ -18,7 +18,7 @@ import (
 type Data struct {
 	Name     string            // of the directory: the release's version, with "-bolt" if raft-boltdb kept the log
 	Hash     string            `json:"state_hash"` // of the store, and of the backup
-	TailHash string            `json:"tail_hash"`  // after the log's tail. Only Milestones must have it.
+	TailHash string            `json:"tail_hash"`  // after the log's tail
 	Time     int64             `json:"time"`       // Unix time in ms when the node was killed
 	Tokens   map[string]string `json:"tokens"`     // by their names
 

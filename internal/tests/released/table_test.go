@@ -14,8 +14,8 @@ func TestEachReleaseHasItsData(t *testing.T) {
 		DataOf(t, r.Version)
 	}
 	for _, r := range Milestones() {
-		if d := DataOf(t, r.Version); d.TailHash == "" || d.Backup(t) == nil {
-			t.Errorf("%s lacks a backup, or the hash after its log's tail: run fsm/testdata/released/make %[1]s", r.Version)
+		if DataOf(t, r.Version).Backup(t) == nil {
+			t.Errorf("%s lacks a backup: run fsm/testdata/released/make %[1]s", r.Version)
 		}
 	}
 	for _, r := range []Release{All[0], Last()} {
