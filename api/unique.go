@@ -79,7 +79,7 @@ func (s *server) removeUnique(x *exchange) error {
 	case o.Code != fsm.Code_OK:
 		return s.unknownField(x.target)
 	}
-	return x.finish(nil)
+	return x.finish(s.cluster.ReadBarrier(x.context())) // so that this node's status shows the removal
 }
 
 func (s *server) unknownField(name string) error {

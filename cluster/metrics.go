@@ -141,7 +141,7 @@ func (n *Node) registerGauges() {
 	gauge("resources", "Resources.", nil, func() float64 { return float64(n.state.Meta().Resources) })
 }
 
-// listMetrics is the prometheus.Collector for gateways and tokens, whose series come and go.
+// listMetrics is the prometheus.Collector for gateways, tokens and unique fields, whose series come and go.
 type listMetrics struct{ *Node }
 
 var (
@@ -150,11 +150,17 @@ var (
 		[]string{"gateway_service", "settings_digest", "upstream_digest"}, nil)
 	tokenEndsDesc = prometheus.NewDesc("onced_token_ends_seconds", "Seconds until a token secret that is still in use expires: a rotated (old) secret, or the current secret of an expiring token.",
 		[]string{"token", "secret"}, nil)
+	uniqueFieldDesc      = prometheus.NewDesc("onced_unique_field", "1 for the state of a unique field: building, checking, complete or removing.", []string{"field", "state"}, nil)
+	uniqueIndexedDesc    = prometheus.NewDesc("onced_unique_indexed", "Resources that the index of a unique field covers. While the field is removed: index entries that were passed.", []string{"field"}, nil)
+	uniqueDuplicatesDesc = prometheus.NewDesc("onced_unique_duplicates", "Duplicates from before a unique field was enforced.", []string{"field"}, nil)
 )
 
 func (listMetrics) Describe(to chan<- *prometheus.Desc) {
 	to <- gatewaysDesc
 	to <- tokenEndsDesc
+	to <- uniqueFieldDesc
+	to <- uniqueIndexedDesc
+	to <- uniqueDuplicatesDesc
 }
 
 func (n listMetrics) Collect(to chan<- prometheus.Metric) {
@@ -167,6 +173,11 @@ func (n listMetrics) Collect(to chan<- prometheus.Metric) {
 	}
 	for _, t := range endingSecrets(n.Tokens(), n.uses.known(), n.Now()) {
 		to <- prometheus.MustNewConstMetric(tokenEndsDesc, prometheus.GaugeValue, float64(int64(t.EndsAt)-n.Now())/1000, t.Name, t.Secret)
+	}
+	for _, f := range UniqueStatusOf(n.state.Meta()) {
+		to <- prometheus.MustNewConstMetric(uniqueFieldDesc, prometheus.GaugeValue, 1, f.Field, f.State)
+		to <- prometheus.MustNewConstMetric(uniqueIndexedDesc, prometheus.GaugeValue, float64(f.Indexed), f.Field)
+		to <- prometheus.MustNewConstMetric(uniqueDuplicatesDesc, prometheus.GaugeValue, float64(f.Duplicates), f.Field)
 	}
 }
 

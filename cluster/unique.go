@@ -149,7 +149,7 @@ func (n *Node) Duplicates(field string, after []byte, limit int) ([]fsm.Duplicat
 // UniqueStatus is a unique field in the status of the cluster.
 type UniqueStatus struct {
 	Field string `json:"field"`
-	State string `json:"state"` // building, checking, complete or removing
+	State string `json:"state"`
 	// Indexed is how many resources the index covers. While the field is removed, it counts the index entries that were passed.
 	Indexed    int64 `json:"indexed"`
 	Duplicates int64 `json:"duplicates"`
@@ -163,8 +163,16 @@ type ResourceName struct {
 	ID        string `json:"id"`
 }
 
+// The values of UniqueStatus.State. fsm.proto explains them.
+const (
+	UniqueBuilding = "building"
+	UniqueChecking = "checking"
+	UniqueComplete = "complete"
+	UniqueRemoving = "removing"
+)
+
 var uniqueStates = map[fsm.UniqueState]string{
-	fsm.UniqueState_BUILDING: "building", fsm.UniqueState_CHECKING: "checking", fsm.UniqueState_COMPLETE_INDEX: "complete", fsm.UniqueState_REMOVING: "removing",
+	fsm.UniqueState_BUILDING: UniqueBuilding, fsm.UniqueState_CHECKING: UniqueChecking, fsm.UniqueState_COMPLETE_INDEX: UniqueComplete, fsm.UniqueState_REMOVING: UniqueRemoving,
 }
 
 // UniqueStatusOf returns the cluster's unique fields, sorted by name.

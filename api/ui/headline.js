@@ -26,7 +26,7 @@ function makeRoom() {
 // It must cover every failure and warning of `onced status`, which TestThePageShowsWhateverStatusReports checks.
 function problems() {
   const all = [], say = (colour, title, ...detail) => all.push({ colour, title, detail });
-  const { nodes = [], node, leader, claimed_leader, gateways, ending_tokens, cluster_time_ahead_ms } = last?.cluster ?? {};
+  const { nodes = [], node, leader, claimed_leader, gateways, unique, ending_tokens, cluster_time_ahead_ms } = last?.cluster ?? {};
   const ids = test => nodes.filter(test).map(n => n.id).join(", ");
   if (silent) {
     const others = nodes.filter(n => n.id !== node && reached(n)).sort((a, b) => b.healthy - a.healthy).map(n => pageOf(n, n.id));
@@ -79,6 +79,12 @@ function problems() {
   const filling = ids(n => n.store_bytes >= limits.storeShare * n.store_limit_bytes);
   if (filling && !full) say("wait", "The store is almost full", "New keys get 507 once the store reaches max-store. Raise max-store on " + filling +
     (last.cluster.records.resources ? ", or delete resources, which never expire." : "."));
+  for (const f of unique) {
+    if (f.stuck_at) say("wait", "The build of the unique field " + f.field + " is stuck", "The resource ", code(f.stuck_at.id), " in the namespace ", code(f.stuck_at.namespace),
+      " has more than 10,000 values. Delete that resource, or remove the field.");
+    if (f.duplicates) say("wait", "The unique field " + f.field + " has " + plural(f.duplicates, "duplicate", "duplicates"),
+      "Resources from before the field was enforced share a value. List them with ", code("onced unique duplicates"), ", and delete those that you do not need.");
+  }
   const distrusting = (gateways ?? []).filter(g => g.missing_authority);
   if (distrusting.length) say("wait", plural(distrusting.length, "gateway", "gateways") + " will be unable to connect", "The cluster has a new CA. Replace each gateway's CA file with the current output of ", code("onced cert ca"), ".");
   const unnamed = (gateways ?? []).filter(g => !g.service && !g.differs);

@@ -11,6 +11,8 @@ import (
 	"testing"
 	"time"
 
+	"github.com/prometheus/client_golang/prometheus"
+
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/internal/tests/inprocess"
@@ -26,9 +28,10 @@ type resourceRig struct {
 
 func newResourceRig(t *testing.T) *resourceRig {
 	configs := inprocess.Configs(t, 1)
-	configs[0].Unique = []string{"email"}
+	metrics := prometheus.NewRegistry()
+	configs[0].Unique, configs[0].Metrics = []string{"email"}, metrics
 	node := inprocess.Start(t, configs)[0]
-	r := &resourceRig{T: t, node: node, api: api.New(api.Config{Cluster: node})}
+	r := &resourceRig{T: t, node: node, api: api.New(api.Config{Cluster: node, Metrics: metrics})}
 	r.addr = r.listen(r.api.ServeHTTP)
 	return r
 }

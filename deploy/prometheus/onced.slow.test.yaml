@@ -70,6 +70,25 @@ tests:
           - {labels: '{alertname="OncedOldSecretInUse"}', value: 1}
           - {labels: '{alertname="OncedTokenExpires"}', value: 1}
 
+  - name: a build is noticed only if it stands still at every node
+    interval: 1m
+    input_series:
+      - {series: 'onced_unique_field{job="onced", instance="a", field="stuck", state="building"}', values: "1x30"}
+      - {series: 'onced_unique_indexed{job="onced", instance="a", field="stuck"}', values: "0+1000x4 4000x25"}
+      - {series: 'onced_unique_field{job="onced", instance="a", field="slow", state="checking"}', values: "1x30"}
+      - {series: 'onced_unique_indexed{job="onced", instance="a", field="slow"}', values: "0+1x30"}
+      - {series: 'onced_unique_field{job="onced", instance="b", field="slow", state="checking"}', values: "1x30"}
+      - {series: 'onced_unique_indexed{job="onced", instance="b", field="slow"}', values: "0x30"}
+      - {series: 'onced_unique_field{job="onced", instance="a", field="done", state="complete"}', values: "1x30"}
+      - {series: 'onced_unique_indexed{job="onced", instance="a", field="done"}', values: "7x30"}
+      - {series: 'onced_unique_field{job="onced", instance="b", field="done", state="building"}', values: "1x30"}
+      - {series: 'onced_unique_indexed{job="onced", instance="b", field="done"}', values: "3x30"}
+    promql_expr_test:
+      - {expr: 'ALERTS{alertstate="firing"}', eval_time: 10m}
+      - expr: 'count by (alertname, field) (ALERTS{alertstate="firing"})'
+        eval_time: 20m
+        exp_samples: [{labels: '{alertname="OncedUniqueBuildStalled", field="stuck"}', value: 1}]
+
   - name: a backup that stops or never began is noticed, and a restart forgets none
     interval: 5m
     input_series:

@@ -105,6 +105,12 @@ var conditions = []condition{
 	{warns: "expires in 5h", page: "The token shop expires in", cause: func(s *report) { s.token(cluster.EndingToken{}, 5) }},
 	{warns: "has expired", page: "The token shop has expired", cause: func(s *report) { s.token(cluster.EndingToken{}, -1) }},
 	{warns: "the old secret", page: "The old secret of shop", cause: func(s *report) { s.token(cluster.EndingToken{Secret: cluster.OldSecret}, 5) }},
+	{warns: "has 2 duplicates", page: "The unique field email has 2 duplicates", cause: func(s *report) {
+		s.Unique = []cluster.UniqueStatus{{Field: "email", State: cluster.UniqueComplete, Duplicates: 2}}
+	}},
+	{warns: "stuck at the resource r1", page: "The build of the unique field email is stuck", cause: func(s *report) {
+		s.Unique = []cluster.UniqueStatus{{Field: "email", State: cluster.UniqueBuilding, StuckAt: &cluster.ResourceName{Namespace: "shop", ID: "r1"}}}
+	}},
 
 	{alert: "OncedGatewaysDiffer", fails: "different configurations", page: "Gateway configurations differ", cause: func(s *report) { s.Gateways[1].Settings = "other" }},
 	{alert: "OncedServiceNamesDiffer", fails: "differ in --service", page: "Gateway configurations differ", cause: func(s *report) { s.Gateways[1].Service = "other" }},

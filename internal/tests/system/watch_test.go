@@ -78,7 +78,8 @@ func TestTheMetricsAreThoseOfTheManual(t *testing.T) {
 	for _, m := range regexp.MustCompile(`# TYPE (onced_[a-z_]+) `).FindAllStringSubmatch(c.call(0, "GET", "/metrics", "").body, -1) {
 		shown[m[1]] = true
 	}
-	shown["onced_gateways"], shown["onced_token_ends_seconds"] = true, true // they need a gateway and a token, as in their own tests
+	shown["onced_gateways"], shown["onced_token_ends_seconds"] = true, true                                         // they need a gateway and a token, as in their own tests
+	shown["onced_unique_field"], shown["onced_unique_indexed"], shown["onced_unique_duplicates"] = true, true, true // and these a unique field
 	// Only gateways, and nodes with TLS, have these.
 	for _, dir := range []string{"gateway", "gateway/remote", "cert"} {
 		var source []byte

@@ -34,6 +34,8 @@ var successes = []success{
 	{regexp.MustCompile(`^\w+ /v1/keys/`), "state", false},
 	{regexp.MustCompile(`^GET /v1/tokens$`), "tokens", false},
 	{regexp.MustCompile(`^POST /v1/tokens`), "token", false},
+	{regexp.MustCompile(`^POST /v1/unique$`), "indexed", false},
+	{regexp.MustCompile(`^GET /v1/unique/`), "duplicates", false},
 	{regexp.MustCompile(`^GET /resources$`), "resources", false},
 	{regexp.MustCompile(`^GET /resources/|^POST /create$`), "data", false},
 }

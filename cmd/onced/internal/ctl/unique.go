@@ -1,0 +1,210 @@
+package ctl
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"slices"
+	"time"
+
+	"github.com/onced/onced/api"
+	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cmd/onced/internal/console"
+	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/engine"
+)
+
+// UniqueCmd is `onced unique`. `onced status` lists the fields.
+type UniqueCmd struct {
+	Add        uniqueAddCmd        `cmd:"" help:"Make a field unique, and wait until its index covers the stored resources. Requests continue meanwhile."`
+	Remove     uniqueRemoveCmd     `cmd:"" help:"Stop enforcing a unique field, and delete its index. No resource is deleted."`
+	Duplicates uniqueDuplicatesCmd `cmd:"" help:"List the resources that already shared a value when the field became unique, one JSON object on each line."`
+}
+
+// oneField has the flags and the argument that these commands share.
+type oneField struct {
+	target
+	Field string `arg:"" nonempty:"" help:"Path of the field inside a resource's data, such as email, tickets.seat or emails.*."`
+}
+
+func (c *oneField) path() string { return "/v1/unique/" + url.PathEscape(c.Field) }
+
+// ask is call, and explains the response of a node without these paths.
+func (c *oneField) ask(s *console.Session, method, path string, query url.Values, body, out any) error {
+	err := c.call(s.Ctx, method, path, query, body, out)
+	if p, ok := errors.AsType[*problem](err); ok && p.UnknownPath {
+		return fmt.Errorf("the node at %s does not know this call: upgrade all nodes to 0.19.0 or later first", c.answered)
+	}
+	return err
+}
+
+// watch polls the field until done returns true or an error, and shows its progress on a terminal. The field's State is
+// "" if the cluster lacks it. The work does not depend on any one node, so watch gives up only after --timeout without a status.
+func (c *oneField) watch(s *console.Session, done func(cluster.UniqueStatus, cluster.ClusterStatus) (bool, error)) error {
+	show := func(string) {}
+	if stderr, ok := s.Stderr.(console.TextWriter); ok && console.IsTerminal(stderr.To) {
+		show = func(line string) { fmt.Fprint(stderr.To, "\r\x1b[K", line) }
+	}
+	defer show("")
+	for seenAt := time.Now(); ; {
+		_, status, err := c.status(s.Ctx)
+		if err == nil && status.Leader == "" {
+			err = leaderFault(status)
+		}
+		if err == nil {
+			field := fieldIn(status, c.Field)
+			if finished, err := done(field, status); finished || err != nil {
+				return err
+			}
+			show(fieldProgress(field, status))
+			seenAt = time.Now()
+		}
+		if err != nil && time.Since(seenAt) > c.Timeout {
+			return fmt.Errorf("%w. The work continues once the cluster is back: `onced status` shows it", err)
+		}
+		if !engine.Sleep(s.Ctx, pollEvery) {
+			return errors.New("stopped waiting, but the work continues: `onced status` shows it")
+		}
+	}
+}
+
+// awaitRemoval waits while the field is being removed.
+func (c *oneField) awaitRemoval(s *console.Session) error {
+	return c.watch(s, func(field cluster.UniqueStatus, _ cluster.ClusterStatus) (bool, error) {
+		return field.State != cluster.UniqueRemoving, nil
+	})
+}
+
+func fieldIn(s cluster.ClusterStatus, name string) cluster.UniqueStatus {
+	if i := slices.IndexFunc(s.Unique, func(f cluster.UniqueStatus) bool { return f.Field == name }); i >= 0 {
+		return s.Unique[i]
+	}
+	return cluster.UniqueStatus{Field: name}
+}
+
+// fieldProgress describes the state of a field in a few words.
+func fieldProgress(f cluster.UniqueStatus, s cluster.ClusterStatus) string {
+	if f.State == cluster.UniqueBuilding || f.State == cluster.UniqueChecking {
+		return fmt.Sprintf("%s, %d of %d resources", f.State, min(f.Indexed, s.Records.Resources), s.Records.Resources)
+	}
+	return f.State
+}
+
+type uniqueAddCmd struct {
+	oneField
+	Force  bool `help:"Accept a name that looks like a path in another notation, such as user[email]."`
+	NoWait bool `help:"Return as soon as the build has begun."`
+}
+
+func (c *uniqueAddCmd) Run(s *console.Session) error {
+	if _, status, err := c.status(s.Ctx); err == nil && fieldIn(status, c.Field).State == cluster.UniqueRemoving { // the next call reports an error
+		if err := c.awaitRemoval(s); err != nil {
+			return err
+		}
+	}
+	var field cluster.UniqueStatus
+	if err := c.ask(s, http.MethodPost, "/v1/unique", nil, map[string]any{"field": c.Field, "force": c.Force}, &field); err != nil {
+		return err
+	}
+	if field.State != cluster.UniqueComplete && c.NoWait {
+		return s.Printf("The unique field %q is being built: `onced status` shows its progress.\n", c.Field)
+	}
+	if field.State != cluster.UniqueComplete {
+		err := c.watch(s, func(now cluster.UniqueStatus, status cluster.ClusterStatus) (bool, error) {
+			field = now
+			return c.isComplete(s, now, status)
+		})
+		if err != nil {
+			return err
+		}
+	}
+	if warning := duplicatesWarning(field); warning != "" {
+		fmt.Fprintf(s.Stderr, "Warning: %s.\n", warning)
+	}
+	return s.Printf("The unique field %q is complete, and covers %s.\n", c.Field, counted(field.Indexed, "resource"))
+}
+
+// isComplete reports whether the build has ended, or why it does not continue.
+func (c *uniqueAddCmd) isComplete(s *console.Session, field cluster.UniqueStatus, status cluster.ClusterStatus) (bool, error) {
+	if field.State == cluster.UniqueBuilding || field.State == cluster.UniqueChecking {
+		return false, buildFault(field, status)
+	}
+	// The status may be that of a node that lags behind. A page of duplicates is up to date.
+	var page api.DuplicatePage
+	err := c.ask(s, http.MethodGet, c.path()+"/duplicates", url.Values{"limit": {"1"}}, nil, &page)
+	if isNotFound(err) {
+		return false, fmt.Errorf("the field %q was removed before it was complete", c.Field)
+	}
+	return page.Complete && field.State == cluster.UniqueComplete, nil // after another error, the next poll asks again
+}
+
+// buildFault returns why the build of a field cannot continue, or nil.
+func buildFault(f cluster.UniqueStatus, s cluster.ClusterStatus) error {
+	leaderIsFull := slices.ContainsFunc(s.Nodes, func(n cluster.NodeStatus) bool { return n.ID == s.Leader && isFull(n) })
+	switch {
+	case f.State != cluster.UniqueBuilding && f.State != cluster.UniqueChecking:
+	case f.StuckAt != nil:
+		return fmt.Errorf("the build of the unique field %q is stuck at the resource %s in the namespace %q, which has more than %d values: delete that resource, or remove the field",
+			f.Field, f.StuckAt.ID, f.StuckAt.Namespace, fsm.MaxIndexedValues)
+	case leaderIsFull:
+		return fmt.Errorf("the build of the unique field %q waits, as the store has reached --max-store: it continues once there is space", f.Field)
+	}
+	return nil
+}
+
+func duplicatesWarning(f cluster.UniqueStatus) string {
+	if f.Duplicates == 0 {
+		return ""
+	}
+	return fmt.Sprintf("the unique field %q has %s from before it was enforced: list them with `onced unique duplicates`, and delete those that you do not need", f.Field, counted(f.Duplicates, "duplicate"))
+}
+
+type uniqueRemoveCmd struct {
+	oneField
+	NoWait bool `help:"Return as soon as the field is no longer enforced, while its index is being deleted."`
+}
+
+func (c *uniqueRemoveCmd) Run(s *console.Session) error {
+	err := c.ask(s, http.MethodDelete, c.path(), nil, nil, nil)
+	if err == nil && !c.NoWait {
+		err = c.awaitRemoval(s)
+	}
+	if err != nil {
+		return err
+	}
+	return s.Printf("The field %q is no longer unique.\n", c.Field)
+}
+
+type uniqueDuplicatesCmd struct{ oneField }
+
+// Run fails while the field is built, so that no script takes a part of the list for the whole.
+func (c *uniqueDuplicatesCmd) Run(s *console.Session) error {
+	query, complete := url.Values{"limit": {"1000"}}, true
+	for printed := 0; ; {
+		var page api.DuplicatePage
+		if err := c.ask(s, http.MethodGet, c.path()+"/duplicates", query, nil, &page); err != nil && printed > 0 {
+			return fmt.Errorf("the list is incomplete after %s: %w", counted(int64(printed), "duplicate"), err)
+		} else if err != nil {
+			return err
+		}
+		for _, duplicate := range page.Duplicates {
+			if err := json.NewEncoder(s.Stdout).Encode(duplicate); err != nil {
+				return err
+			}
+		}
+		printed, complete = printed+len(page.Duplicates), complete && page.Complete
+		switch {
+		case page.Next != "":
+			query.Set("after", page.Next)
+		case !complete:
+			return fmt.Errorf("the list is incomplete, as the field %q is still being built: run this command again once `onced status` shows it as complete", c.Field)
+		case printed == 0:
+			fmt.Fprintf(s.Stderr, "The field %q has no duplicates.\n", c.Field)
+			return nil
+		default:
+			return nil
+		}
+	}
+}
