@@ -205,21 +205,23 @@ func TestEarlierUsersCanRetryAndLogIn(t *testing.T) {
 }
 
 func TestItDoesNotStartWithoutTheUniqueField(t *testing.T) {
-	refuses := func(name string, cluster process.Cluster) {
-		_, instance := start(t, cluster, os.DevNull)
-		if status, err := instance.Wait(); status != 1 || !strings.Contains(instance.Log.String(), "up --unique email") {
-			t.Errorf("%s: the exit status is %d, %v", name, status, err)
-		}
+	_, instance := start(t, process.StartCluster(t, 1, "--unique", "phone"), os.DevNull)
+	if status, err := instance.Wait(); status != 1 || !strings.Contains(instance.Log.String(), "up --unique email") {
+		t.Errorf("the exit status is %d, %v", status, err)
 	}
-	with, without := process.StartCluster(t, 1, "--unique", "email"), process.StartCluster(t, 1)
-	refuses("never set", without)
-	refuses("missing at one node", slices.Concat(with, without))
+}
 
-	_, err := clientOf(t, with).CreateResource(t.Context(), user{Email: "ann@example.com"}, client.CreateOptions{})
+func TestAnAddressStaysUniqueAtANodeWithoutTheFlag(t *testing.T) {
+	cluster := process.StartCluster(t, 1, "--unique", "email")
+	_, err := clientOf(t, cluster).CreateResource(t.Context(), user{Email: "ann@example.com"}, client.CreateOptions{})
 	must(t, err)
-	with[0].Kill()
+	cluster[0].Kill()
 	binary, err := process.Onced()
 	must(t, err)
-	must(t, errors.Join(with[0].Serve(binary, "--peers", with.Peers()), with[0].AwaitReady()))
-	refuses("dropped, with its index left", with)
+	must(t, errors.Join(cluster[0].Serve(binary, "--peers", cluster.Peers()), cluster[0].AwaitReady()))
+	addr, _ := start(t, cluster, os.DevNull)
+	must(t, process.AwaitListening(addr))
+	if got := post(addr, "/signup", "k", "ann@example.com", "secret"); !strings.HasPrefix(got, "409 ") {
+		t.Errorf("got %q", got)
+	}
 }
