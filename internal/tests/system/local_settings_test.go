@@ -23,7 +23,7 @@ func TestTheLocalClusterChecksSettingsAndRestartsWhatTheyReach(t *testing.T) {
 		{command: "ONCED_KEY=require cluster up --upstream $service", refused: true, says: "ONCED_KEY"},
 		{command: "ONCED_INSECURE=true cluster up --secure", refused: true, says: "--insecure cannot be used with --tls"},
 		{command: `printf 'node-id: host-a\nhttp-addr: 0.0.0.0:1\n' >"$yaml"; cluster up --config "$yaml" --unique email`, starts: nodes},
-		{command: "cluster up --ttl 1h --unique phone", starts: nodes, says: `(?s)--unique phone replaces --unique email.*n1 for ONCED_UNIQUE, ONCED_TTL\.`},
+		{command: "cluster up --ttl 1h --unique phone", starts: nodes, says: `n1 for ONCED_UNIQUE, ONCED_TTL\.`},
 		{command: "cluster up --upstream $service", refused: true, says: `unknown setting "node-id"`},
 		{command: `echo 'log-level: info' >"$yaml"; cluster up --upstream $service`, starts: gateways},
 

@@ -114,7 +114,7 @@ load_settings() {
 # explain_overrides names the values that have no effect: another value displaces them, or onced has no such setting.
 # $1 has the variables that the script was called with.
 explain_overrides() {
-  local name value flag of old new of_node='' of_gateway='' extra=" ${ONCED_CLUSTER_FLAGS:-} "
+  local name value flag of new of_node='' of_gateway='' extra=" ${ONCED_CLUSTER_FLAGS:-} "
   [[ -z $1 ]] || of_node=$(config_of n1) || true
   [[ -z $1 || -z $upstream ]] || of_gateway=$(config_of g1) || true
   while IFS='=' read -r name value; do
@@ -132,10 +132,6 @@ explain_overrides() {
       say "Warning: $flag is set twice, and the $of take its value from ONCED_CLUSTER_FLAGS. If you do not want that, remove $flag from that variable." >&2
     fi
   done <<<"$(latest <<<"$environment"$'\n'"$settings")"
-  old=$({ kept environment && kept settings; } | latest | sed -n 's/^ONCED_UNIQUE=//p') new=${ONCED_UNIQUE:-}
-  if [[ -n $old && -n $new && $extra != *" --unique"[=\ ]* ]] && grep -qvxF -e "$(tr , '\n' <<<"$new")" <<<"$(tr , '\n' <<<"$old")"; then
-    say "--unique $new replaces --unique $old. To keep several fields unique, list them all, separated by commas."
-  fi
 }
 
 keep_settings() {
