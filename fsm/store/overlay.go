@@ -17,8 +17,8 @@ type overlay struct {
 	noteStored func(key []byte, size int)
 }
 
-func newOverlay(base Reader, commit func(map[string][]byte) error) *overlay {
-	return &overlay{base: base, writes: make(map[string][]byte), commit: commit}
+func newOverlay(base Reader, expectedWrites int, commit func(map[string][]byte) error) *overlay {
+	return &overlay{base: base, writes: make(map[string][]byte, expectedWrites), commit: commit}
 }
 
 func (o *overlay) Get(key []byte) ([]byte, error) {

@@ -21,8 +21,8 @@ import (
 
 // Batch implements Store. The batch keeps its writes in memory (newOverlay) until it is committed.
 func (p *Pebble) Batch() Batch {
-	w := &pebbleBatch{Pebble: p, locations: make(map[string]location)}
-	o := newOverlay(w, w.commit)
+	w := &pebbleBatch{Pebble: p, locations: make(map[string]location, p.lastWrites/4)}
+	o := newOverlay(w, p.lastWrites, w.commit)
 	o.noteStored = w.noteStored
 	return o
 }
@@ -33,6 +33,7 @@ type pebbleBatch struct {
 	// locations says where the keys are that the batch has read, or knows to be stored. As it is the
 	// only writer, they are still there when it commits.
 	locations map[string]location
+	key       []byte // a buffer of writeKey
 }
 
 func (w *pebbleBatch) Get(key []byte) ([]byte, error) {
@@ -55,17 +56,18 @@ func (w *pebbleBatch) noteStored(key []byte, size int) {
 	}
 }
 
-func (w *pebbleBatch) locate(key string) (location, error) {
-	if at, ok := w.locations[key]; ok {
+func (w *pebbleBatch) locate(key []byte) (location, error) {
+	if at, ok := w.locations[string(key)]; ok {
 		return at, nil
 	}
-	_, at, err := w.find([]byte(key))
+	_, at, err := w.find(key)
 	return at, err
 }
 
 func (w *pebbleBatch) commit(writes map[string][]byte) error {
 	b := w.db.NewBatch()
 	defer b.Close()
+	w.lastWrites = min(len(writes), 1024)
 	if err := w.checkStuck(); err != nil {
 		return err
 	}
@@ -89,7 +91,9 @@ func (w *pebbleBatch) write(b *pebble.Batch, writes map[string][]byte) error {
 	}
 	c := changes{victim: w.generations.victim()}
 	// In key order, Pebble finds the place of each key in its memtable from that of the key before.
-	for _, key := range slices.Sorted(maps.Keys(writes)) {
+	keys := slices.AppendSeq(make([]string, 0, len(writes)), maps.Keys(writes))
+	slices.Sort(keys)
+	for _, key := range keys {
 		if err := w.writeKey(b, key, writes[key], &c); err != nil {
 			return err
 		}
@@ -110,14 +114,14 @@ func (w *pebbleBatch) write(b *pebble.Batch, writes map[string][]byte) error {
 
 // writeKey writes a key, or deletes it if value is nil.
 func (w *pebbleBatch) writeKey(b *pebble.Batch, key string, value []byte, c *changes) error {
-	if !inGeneration([]byte(key)) {
+	if w.key = append(w.key[:0], key...); !inGeneration(w.key) {
 		return writeTo(b, nil, key, value)
 	}
-	at, err := w.locate(key)
+	at, err := w.locate(w.key)
 	if err != nil {
 		return err
 	}
-	h, current := w.generations.hash([]byte(key)), w.generations.current()
+	h, current := w.generations.hash(w.key), w.generations.current()
 	switch {
 	case value == nil && at.generation == nil: // there is nothing to delete
 		return nil
