@@ -56,7 +56,7 @@ func (c *Command) scopeSubject() *Command {
 	}
 	scoped := func(id []byte) []byte {
 		sum := sha256.Sum256(append([]byte(service), id...))
-		return sum[:SubjectSize]
+		return append(id[:0], sum[:SubjectSize]...)
 	}
 	if c.Subject != nil {
 		c.Subject.Id = scoped(c.Subject.Id)
@@ -243,7 +243,7 @@ type entryPlace struct {
 }
 
 func (t *transaction) findEntry(subject []byte, key string, fingerprint []byte) (entryPlace, error) {
-	e := entryPlace{fingerprint: fingerprint, firstKey: appendFirstEntryKey(nil, subject, key)}
+	e := entryPlace{fingerprint: fingerprint, firstKey: appendFirstEntryKey(make([]byte, 0, 1+len(subject)+len(key)), subject, key)}
 	first, err := readStored[SubjectEntry](t.batch, e.firstKey)
 	e.first = cmp.Or(first, new(SubjectEntry))
 	if err == nil && e.first.Others > 0 && !e.isFirst() {

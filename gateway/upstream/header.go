@@ -21,7 +21,7 @@ func RemoveHopByHop(h http.Header) {
 		h.Del(textproto.TrimString(name))
 	}
 	for _, name := range rules.HopByHop {
-		h.Del(name)
+		delete(h, name)
 	}
 }
 

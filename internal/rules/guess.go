@@ -4,6 +4,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"uuid"
 )
 
 // The gateway and the Go middleware guess from a key's text whether two callers can have chosen it independently.
@@ -11,7 +12,6 @@ import (
 // Some keys pass neither, such as report-b2b-2027-01-06.
 
 var (
-	uuidText     = regexp.MustCompile(`[0-9A-Fa-f]{8}(-[0-9A-Fa-f]{4}){3}-[0-9A-Fa-f]{12}`)
 	alphanumeric = regexp.MustCompile(`[0-9A-Za-z]+`)
 	base64Run    = regexp.MustCompile(`[0-9A-Za-z_+/-]{20,}`)
 	timestamp    = regexp.MustCompile(`[0-9]{4}-?[0-9]{2}-?[0-9]{2}T[0-9:.-]+Z?`)
@@ -33,10 +33,21 @@ func IsPlainKey(key string) bool {
 	if len(key) < MinUniqueKey {
 		return true
 	}
-	if uuidText.MatchString(key) || timeAndRandom.MatchString(key) {
+	if hasUUID(key) || timeAndRandom.MatchString(key) {
 		return false
 	}
 	return !slices.ContainsFunc(alphanumeric.FindAllString(timestamp.ReplaceAllString(key, "-"), -1), mayBeRandom)
+}
+
+// hasUUID reports whether the key contains a UUID with hyphens.
+func hasUUID(key string) bool {
+	const size = 36
+	for ; len(key) >= size; key = key[1:] {
+		if _, err := uuid.Parse(key[:size]); err == nil {
+			return true
+		}
+	}
+	return false
 }
 
 // mayBeRandom reports whether a run of letters and digits is no number, word or label.
@@ -55,7 +66,7 @@ func IsRandomKey(key string) bool {
 	}
 	isLongID := func(part string) bool { return len(part) >= 20 && strings.Trim(part, "0123456789") != "" }
 	isScrambled := func(run string) bool { return changesOfClass(run) >= 5 }
-	return uuidText.MatchString(key) || slices.ContainsFunc(alphanumeric.FindAllString(key, -1), isLongID) ||
+	return hasUUID(key) || slices.ContainsFunc(alphanumeric.FindAllString(key, -1), isLongID) ||
 		slices.ContainsFunc(base64Run.FindAllString(key, -1), isScrambled)
 }
 

@@ -3,7 +3,6 @@
 package rules
 
 import (
-	"maps"
 	"net/http"
 	"slices"
 	"strings"
@@ -26,7 +25,7 @@ const (
 func RecordedHeaders(h http.Header, listed []string) http.Header {
 	recorded := http.Header{}
 	var own []string
-	for _, name := range slices.Sorted(maps.Keys(h)) {
+	for name := range h {
 		switch {
 		case NeverRecorded(name):
 		case StandardHeader(name), slices.ContainsFunc(listed, func(s string) bool { return strings.EqualFold(s, name) }):
@@ -35,6 +34,7 @@ func RecordedHeaders(h http.Header, listed []string) http.Header {
 			own = append(own, name)
 		}
 	}
+	slices.Sort(own) // so that the same ones fit each time
 	values, size := SizeOfHeaders(recorded)
 	for _, name := range own {
 		moreValues, moreSize := SizeOfHeaders(http.Header{name: h[name]})
