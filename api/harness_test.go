@@ -18,6 +18,7 @@ import (
 
 	"github.com/onced/onced/cert"
 	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/fsm"
 )
 
@@ -40,8 +41,8 @@ type node struct {
 	err       error
 	notReady  error
 	later     *fsm.Token // an entry that only a later release can read
-	status    cluster.ClusterStatus
-	leaders   cluster.Leadership
+	status    status.Cluster
+	leaders   status.Leadership
 	uses      cluster.TokenUses
 	admin     []string
 	backup    []byte
@@ -67,13 +68,13 @@ func newNodeAt(t testing.TB, level uint32) *node {
 		t.Fatal(err)
 	}
 	n := &node{Machine: machine, now: startTime, changed: make(chan struct{}), backup: []byte("backup")}
-	n.status = cluster.ClusterStatus{
+	n.status = status.Cluster{
 		Node: "n1", Version: "test", ClusterID: "0198c0de-0000-7000-8000-000000000001", Leader: "n1", Term: 3,
-		Nodes: []cluster.NodeStatus{
-			{ID: "n1", RaftAddr: "127.0.0.1:7001", HTTPAddr: "127.0.0.1:8001", Voter: true, Healthy: true, AppliedIndex: 7, LastContact: new(cluster.Stamp(startTime)), SettingsDigest: "aa", TLS: "on", ClusterFile: "0123"},
+		Nodes: []status.Node{
+			{ID: "n1", RaftAddr: "127.0.0.1:7001", HTTPAddr: "127.0.0.1:8001", Voter: true, Healthy: true, AppliedIndex: 7, LastContact: new(status.Stamp(startTime)), SettingsDigest: "aa", TLS: "on", ClusterFile: "0123"},
 			{ID: "n2", RaftAddr: "127.0.0.1:7002", Reason: "stopping", TLS: "unknown"},
 		},
-		ClusterTime: startTime, FeatureLevel: 1, Gateways: []cluster.Gateway{}, Unique: []cluster.UniqueStatus{},
+		ClusterTime: startTime, FeatureLevel: 1, Gateways: []status.Gateway{}, Unique: []status.UniqueField{},
 	}
 	bind := &fsm.Command{
 		Kind: fsm.Kind_BIND, ClusterId: []byte("test"),
@@ -228,12 +229,12 @@ func (n *node) ChangeToken(ctx context.Context, c *fsm.Command) (*fsm.Outcome, [
 	return o, nil, err
 }
 
-func (n *node) Status(ctx context.Context) (cluster.ClusterStatus, error) {
+func (n *node) Status(ctx context.Context) (status.Cluster, error) {
 	n.status.Records = cluster.RecordsOf(n.Meta())
 	return n.status, cmp.Or(n.err, ctx.Err())
 }
-func (n *node) Ready() error                   { return n.notReady }
-func (n *node) Leadership() cluster.Leadership { return n.leaders }
+func (n *node) Ready() error                  { return n.notReady }
+func (n *node) Leadership() status.Leadership { return n.leaders }
 
 func (n *node) AddNode(ctx context.Context, id, addr string, voter bool) error {
 	n.admin = append(n.admin, fmt.Sprint("add ", id, addr, voter))

@@ -10,6 +10,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/wire"
 )
@@ -39,8 +40,8 @@ func (s *server) addUnique(x *exchange) error {
 	if err != nil {
 		return fmt.Errorf("add unique field: %w", err)
 	}
-	all := cluster.UniqueStatusOf(s.cluster.Meta())
-	i := slices.IndexFunc(all, func(u cluster.UniqueStatus) bool { return u.Field == field })
+	all := status.UniqueFieldsOf(s.cluster.Meta())
+	i := slices.IndexFunc(all, func(u status.UniqueField) bool { return u.Field == field })
 	if o.Code != fsm.Code_OK || i < 0 {
 		return wire.Conflict.With(fmt.Sprintf("the field %q is being removed: add it again once `onced status` no longer lists it", field))
 	}

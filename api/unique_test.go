@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/inprocess"
 	"github.com/onced/onced/internal/tests/virtual"
@@ -89,7 +90,7 @@ func (c *liveCluster) awaitState(field, want string) {
 	c.Helper()
 	for _, node := range c.nodes {
 		eventually.True(c, field+" to be "+want, func() bool {
-			for _, u := range cluster.UniqueStatusOf(node.Meta()) {
+			for _, u := range status.UniqueFieldsOf(node.Meta()) {
 				if u.Field == field {
 					return u.State == want
 				}

@@ -16,6 +16,7 @@ import (
 
 	"github.com/onced/onced/cluster/peer"
 	"github.com/onced/onced/cluster/state"
+	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/fsm"
 )
 
@@ -39,8 +40,8 @@ type BackupInfo struct {
 	StateSize int64     `json:"size"`
 	Tokens    []string  `json:"tokens,omitempty"` // their names: after a restore, these are valid, and no others
 	// Backups of releases up to 0.3.0 have neither of these.
-	Records      *Records `json:"records,omitempty"`
-	FeatureLevel uint32   `json:"feature_level,omitempty"`
+	Records      *status.Records `json:"records,omitempty"`
+	FeatureLevel uint32          `json:"feature_level,omitempty"`
 	// Lost is set if the backup has only the readable part of a damaged data directory (SalvageStopped).
 	Lost *Lost `json:"lost,omitempty"`
 }

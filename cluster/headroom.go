@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"math"
 	"time"
+
+	"github.com/onced/onced/cluster/status"
 )
 
 // Headroom is how far a store may still grow by the copies that deletes make (fsm/delete.go). With a
@@ -88,7 +90,7 @@ func (n *Node) shareOfHeadroom() (int64, error) {
 	return max(least/2/int64(max(len(nodes), 1)), minAllowance), nil
 }
 
-func headroomOf(node string, c Condition) (int64, error) {
+func headroomOf(node string, c status.Condition) (int64, error) {
 	headroom, shortage := int64(math.MaxInt64), ErrOverLimit
 	if c.StoreLimit > 0 {
 		headroom = c.StoreLimit + c.StoreLimit/10 - c.StoreBytes

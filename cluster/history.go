@@ -5,28 +5,8 @@ import (
 	"time"
 
 	"github.com/onced/onced/cluster/election"
+	"github.com/onced/onced/cluster/status"
 )
-
-// Leadership says who leads, as far as one node knows without asking another. It is the answer of
-// GET /v1/cluster/leader.
-type Leadership struct {
-	Node   string `json:"node"`   // the one that was asked
-	Leader string `json:"leader"` // "" while no living leader is known
-	Term   uint64 `json:"term"`
-	// Changes has the latest change of leader first. While there is no leader, that one is under way.
-	Changes []LeaderChange `json:"changes"`
-}
-
-// LeaderChange says which node became the leader, when, and what became of the one before.
-type LeaderChange struct {
-	Leader string `json:"leader"` // "" while the change is under way
-	Term   uint64 `json:"term"`
-	At     Stamp  `json:"at,omitempty"` // when the leader began to accept commands
-	// Previous is the leader before, if any. Lost is when it was found dead, was last heard, or
-	// lost its majority. It is 0 if that node transferred leadership.
-	Previous string `json:"previous,omitempty"`
-	Lost     Stamp  `json:"lost,omitempty"`
-}
 
 const maxLeaderChanges = 10
 
@@ -41,19 +21,19 @@ type leaderHistory struct {
 	cfg Config
 
 	mu         sync.Mutex
-	changes    []LeaderChange // the latest first
-	lastLeader string         // the last leader that this node heard, or was
-	lostAt     time.Time      // when lastLeader was lost; zero while it still leads
+	changes    []status.LeaderChange // the latest first
+	lastLeader string                // the last leader that this node heard, or was
+	lostAt     time.Time             // when lastLeader was lost; zero while it still leads
 }
 
-func (h *leaderHistory) get() []LeaderChange {
+func (h *leaderHistory) get() []status.LeaderChange {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return append([]LeaderChange{}, h.changes...)
+	return append([]status.LeaderChange{}, h.changes...)
 }
 
 // setFromLeader takes the history from a leader.
-func (h *leaderHistory) setFromLeader(leader string, changes []LeaderChange) {
+func (h *leaderHistory) setFromLeader(leader string, changes []status.LeaderChange) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	h.lastLeader, h.lostAt = leader, time.Time{}
@@ -64,12 +44,12 @@ func (h *leaderHistory) setFromLeader(leader string, changes []LeaderChange) {
 
 // withChangeLocked returns a copy of the history with c as its latest change. It fills in
 // c.Previous and c.Lost. now is the time by the node's wall clock.
-func (h *leaderHistory) withChangeLocked(c LeaderChange, now time.Time) []LeaderChange {
+func (h *leaderHistory) withChangeLocked(c status.LeaderChange, now time.Time) []status.LeaderChange {
 	c.Previous = h.lastLeader
 	if !h.lostAt.IsZero() {
-		c.Lost = Stamp(now.Add(-time.Since(h.lostAt)).UnixMilli()) // lostAt is by time.Now, not cfg.Clock
+		c.Lost = status.Stamp(now.Add(-time.Since(h.lostAt)).UnixMilli()) // lostAt is by time.Now, not cfg.Clock
 	}
-	return append([]LeaderChange{c}, h.changes[:min(len(h.changes), maxLeaderChanges-1)]...)
+	return append([]status.LeaderChange{c}, h.changes[:min(len(h.changes), maxLeaderChanges-1)]...)
 }
 
 // noteElected adds this node, which has just begun to accept commands.
@@ -77,7 +57,7 @@ func (h *leaderHistory) noteElected(term uint64) {
 	now := h.cfg.Clock()
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.changes = h.withChangeLocked(LeaderChange{Leader: h.cfg.NodeID, Term: term, At: Stamp(now.UnixMilli())}, now)
+	h.changes = h.withChangeLocked(status.LeaderChange{Leader: h.cfg.NodeID, Term: term, At: status.Stamp(now.UnixMilli())}, now)
 	h.lastLeader, h.lostAt = h.cfg.NodeID, time.Time{}
 }
 
@@ -106,8 +86,8 @@ func (h *leaderHistory) noteLost(v election.View, dead election.Probe) {
 }
 
 // underWay returns the changes while there is no leader. The first one is the election of this term.
-func (h *leaderHistory) underWay(term uint64) []LeaderChange {
+func (h *leaderHistory) underWay(term uint64) []status.LeaderChange {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return h.withChangeLocked(LeaderChange{Term: term}, h.cfg.Clock())
+	return h.withChangeLocked(status.LeaderChange{Term: term}, h.cfg.Clock())
 }

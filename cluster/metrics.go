@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/fsm"
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
@@ -174,7 +175,7 @@ func (n listMetrics) Collect(to chan<- prometheus.Metric) {
 	for _, t := range endingSecrets(n.Tokens(), n.uses.known(), n.Now()) {
 		to <- prometheus.MustNewConstMetric(tokenEndsDesc, prometheus.GaugeValue, float64(int64(t.EndsAt)-n.Now())/1000, t.Name, t.Secret)
 	}
-	for _, f := range UniqueStatusOf(n.state.Meta()) {
+	for _, f := range status.UniqueFieldsOf(n.state.Meta()) {
 		to <- prometheus.MustNewConstMetric(uniqueFieldDesc, prometheus.GaugeValue, 1, f.Field, f.State)
 		to <- prometheus.MustNewConstMetric(uniqueIndexedDesc, prometheus.GaugeValue, float64(f.Indexed), f.Field)
 		to <- prometheus.MustNewConstMetric(uniqueDuplicatesDesc, prometheus.GaugeValue, float64(f.Duplicates), f.Field)

@@ -7,6 +7,7 @@ import (
 
 	"github.com/onced/onced/cluster/election"
 	"github.com/onced/onced/cluster/rpc"
+	"github.com/onced/onced/cluster/status"
 )
 
 // ping is the one question that nodes ask each other about their state. Its optional fields ask for
@@ -18,7 +19,7 @@ type ping struct {
 	Ahead   int64  `json:"ahead,omitempty"`   // how far that is ahead of the majority's clocks, ms
 	Applied uint64 `json:"applied,omitempty"` // by the leader
 	// Changes are the last changes of leader. Operators see them in the node's status.
-	Changes []LeaderChange `json:"changes,omitempty"`
+	Changes []status.LeaderChange `json:"changes,omitempty"`
 	// AwaitsClocks: the sender leads, but announces nothing yet, as the clocks disagree (clock.IsWaiting).
 	AwaitsClocks bool `json:"awaits_clocks,omitempty"`
 	// Gateways asks for the gateways that have reported to the peer.
@@ -54,9 +55,9 @@ type pong struct {
 	Sync       int64            `json:"sync_ms,omitempty"`      // how long a sync of its disk has taken recently
 	CutOffFrom string           `json:"cut_off_from,omitempty"` // a leader that the node hears, but does not reach
 	// Gateways are those that have reported to the node, if the ping asks for them.
-	Gateways  []reportedGateway `json:"gateways,omitempty"`
-	Uses      *TokenUses        `json:"uses,omitempty"`
-	Condition                   // figures for operators, such as the release and the free disk space
+	Gateways         []reportedGateway `json:"gateways,omitempty"`
+	Uses             *TokenUses        `json:"uses,omitempty"`
+	status.Condition                   // figures for operators, such as the release and the free disk space
 }
 
 // pinger sends pings, and remembers the last answer of each peer.
@@ -76,8 +77,8 @@ func (p *pinger) ping(ctx context.Context, id string, question ping) (answer pon
 		return pong{}, err
 	}
 	report := election.Report{Fitness: answer.Fitness, Sync: time.Duration(answer.Sync) * time.Millisecond, CutOff: answer.CutOffFrom == p.cfg.NodeID}
-	if TooOld(answer.Version) && answer.Version != p.contact(id).version {
-		p.log.Warn("a peer runs too old a release, and "+UpgradeStep, "peer", id, "release", answer.Version)
+	if status.TooOld(answer.Version) && answer.Version != p.contact(id).version {
+		p.log.Warn("a peer runs too old a release, and "+status.UpgradeStep, "peer", id, "release", answer.Version)
 	}
 	p.contacts.Store(id, contact{answer.HTTPAddr, answer.Version, answer.Role, answer.Applied, report, time.Now()})
 	return answer, nil

@@ -10,6 +10,7 @@ import (
 
 	"github.com/onced/onced/cluster/clock"
 	"github.com/onced/onced/cluster/state"
+	"github.com/onced/onced/cluster/status"
 )
 
 // pingInterval is how often the leader reads every clock and announces its time.
@@ -122,9 +123,6 @@ func (k *timekeeper) pingServers(ctx context.Context) {
 	}
 }
 
-// LargeClockStep is from which size operators are told that the majority's clocks have jumped.
-const LargeClockStep = 10 * time.Second
-
 // watchedClock is cluster time, with the checks that tell operators about wrong wall clocks.
 type watchedClock struct {
 	*clock.Clock
@@ -161,15 +159,15 @@ func (c *watchedClock) watch(p *process) {
 			continue
 		}
 		now, ahead := c.Latest(), c.AheadOfClocks()
-		if jump := time.Duration(now-last-time.Since(lastAt).Milliseconds()) * time.Millisecond; !lastAt.IsZero() && jump > LargeClockStep {
+		if jump := time.Duration(now-last-time.Since(lastAt).Milliseconds()) * time.Millisecond; !lastAt.IsZero() && jump > status.LargeClockStep {
 			p.log.Warn("cluster time has jumped ahead with the clocks of a majority of nodes: check NTP. If these clocks are wrong, keys and leases have expired early, and retries may run again",
 				"by", jump.Round(time.Second))
 		}
-		if ahead > LargeClockStep && !wasAhead {
+		if ahead > status.LargeClockStep && !wasAhead {
 			p.log.Warn("cluster time is ahead of the nodes' clocks, which were set back. Keys and leases expire at their usual rate, but the times shown for them are ahead",
 				"by", ahead.Round(time.Second))
 		}
-		last, lastAt, wasAhead = now, time.Now(), ahead > LargeClockStep
+		last, lastAt, wasAhead = now, time.Now(), ahead > status.LargeClockStep
 		if skew.Abs() > p.cfg.MaxClockSkew && time.Since(warnedAt) >= time.Minute {
 			warnedAt = time.Now()
 			p.log.Warn("this node's clock is skewed from the other nodes' clocks: check NTP. Nothing expires early while the clocks of a majority are right, unless a node was missing when the leader started",

@@ -1,6 +1,6 @@
 // The headline: what needs an operator's action, or else which node is the leader.
 
-// The limits of the alerts OncedDiskFull, OncedStoreFilling and OncedBackupOld, and cluster.LargeClockStep.
+// The limits of the alerts OncedDiskFull, OncedStoreFilling and OncedBackupOld, and status.LargeClockStep.
 const limits = { diskFree: 4e9, storeShare: 0.8, backupAge: 3 * 36e5, timeAhead: 10000 };
 
 // isDiskLow is the alert OncedDiskFull, which spares a small volume with room. A store of 20 GB needs 4 GB free, and one of
@@ -48,7 +48,7 @@ function problems() {
   const unreached = speaksForCluster() ? [] : nodes.filter(isDown);
   if (unreached.length) say("bad", node + " cannot reach " + ids(isDown),
     "Start any node that is down. If all are running, the others may be serving without " + node + ": check that it can connect to their Raft ports.");
-  const old = ids(n => /^0\.(\d|1[0-7])\./.test(n.version)); // cluster.TooOld
+  const old = ids(n => /^0\.(\d|1[0-7])\./.test(n.version)); // status.TooOld
   if (old) say("bad", "The release of " + old + " is too old",
     "A rolling upgrade starts at 0.18.0. Stop all nodes and start them all with the new release, or first upgrade each node to 0.18.0.");
   const damaged = ids(n => n.store_damaged);

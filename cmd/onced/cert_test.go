@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/cert"
-	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/wire"
 )
 
@@ -59,7 +59,7 @@ func TestNoGatewayIsCutOffByARotation(t *testing.T) {
 func TestEveryNodeLearnsOfAGateway(t *testing.T) {
 	removed, second := newStandIn(t, 204, ""), newStandIn(t, 204, "")
 	c := &gatewayCmd{Nodes: []string{removed.addr(), second.addr()}}
-	if err := c.reportSettings(t.Context(), cluster.Gateway{Name: "web-1:9001"}, func() {}); err != nil {
+	if err := c.reportSettings(t.Context(), status.Gateway{Name: "web-1:9001"}, func() {}); err != nil {
 		t.Fatal(err)
 	}
 	if want := `POST /v1/cluster/gateways {"name":"web-1:9001","service":"","settings_digest":""}`; second.got != want {

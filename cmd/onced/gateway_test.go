@@ -5,7 +5,7 @@ import (
 	"net/url"
 	"testing"
 
-	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/internal/tests/loopback"
 )
@@ -23,11 +23,11 @@ func TestOneAddressMayMeanAnotherServiceOnEachHost(t *testing.T) {
 }
 
 func TestAGatewayTakesANewTokenOnlyIfANodeAcceptsIt(t *testing.T) {
-	for status, want := range map[int]bool{http.StatusNoContent: true, http.StatusUnauthorized: false} {
-		c, renewed := &gatewayCmd{Nodes: []string{loopback.Refusing(t), newStandIn(t, status, "").addr()}}, false
-		_ = c.reportSettings(t.Context(), cluster.Gateway{}, func() { renewed = true }) // the first node does not run
+	for code, want := range map[int]bool{http.StatusNoContent: true, http.StatusUnauthorized: false} {
+		c, renewed := &gatewayCmd{Nodes: []string{loopback.Refusing(t), newStandIn(t, code, "").addr()}}, false
+		_ = c.reportSettings(t.Context(), status.Gateway{}, func() { renewed = true }) // the first node does not run
 		if renewed != want {
-			t.Errorf("after %d: renewed is %v", status, renewed)
+			t.Errorf("after %d: renewed is %v", code, renewed)
 		}
 	}
 }

@@ -18,6 +18,7 @@ import (
 	"github.com/onced/onced/cert"
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/cluster/peer"
+	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/config"
@@ -86,7 +87,7 @@ func (c *serveCmd) Run(s *console.Session) error {
 	proxy := &gatewayServer{} // without --upstream it stays empty, and does nothing
 	if gatewayListener != nil {
 		// A gateway reports itself for `onced status`. This one needs no HTTP call for that.
-		report := func(_ context.Context, g cluster.Gateway) error { node.HearGateway(g); return nil }
+		report := func(_ context.Context, g status.Gateway) error { node.HearGateway(g); return nil }
 		port := wire.NodeListener(gatewayListener, c.maxConnections(), securePort(certificates, "gateway", c.GatewayTLS), node.NewKeys().Overloaded)
 		if proxy, err = c.startGateway(s.Ctx, port, c.gatewayConfig(node, audit, log, metrics), c.NodeID, report); err != nil {
 			return errors.Join(err, node.Close())

@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cluster/status"
 )
 
 func TestStatusIsATable(t *testing.T) {
@@ -45,7 +45,7 @@ func TestStatusFailsUnlessTheClusterIsWhole(t *testing.T) {
 		"whole":          {`{"leader":"n1","nodes":[{"id":"n1","healthy":true},{"id":"n2","healthy":true}]}`, ""},
 		"no leader":      {`{"node":"n3","leader":"","nodes":[{"id":"n1","healthy":true},{"id":"n2"}]}`, "n3 has no leader: check that a quorum of nodes is running"},
 		"a node missing": {`{"leader":"n1","nodes":[{"id":"n1","healthy":true},{"id":"n2"},{"id":"n3"}]}`, "missing or not ready: n2, n3: see the last lines of its log, and \"A node is down\" in docs/runbook.md"},
-		"too old a node": {`{"leader":"n1","nodes":[{"id":"n1","healthy":true,"version":"0.18.0"},{"id":"n2","healthy":true,"version":"0.17.0"}]}`, "the release of n2 is too old, as " + cluster.UpgradeStep},
+		"too old a node": {`{"leader":"n1","nodes":[{"id":"n1","healthy":true,"version":"0.18.0"},{"id":"n2","healthy":true,"version":"0.17.0"}]}`, "the release of n2 is too old, as " + status.UpgradeStep},
 		"not formed":     {`{"leader":"","nodes":[]}`, "the cluster has not formed yet"},
 	} {
 		t.Run(name, func(t *testing.T) {

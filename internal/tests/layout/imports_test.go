@@ -15,25 +15,26 @@ import (
 const module = "github.com/onced/onced/"
 
 // belowGateway is what every package in gateway/ may import from outside that directory.
-const belowGateway = " wire cluster fsm cert internal/rules internal/engine internal/pool internal/config internal/hosts internal/input internal/link"
+const belowGateway = " wire cluster cluster/status fsm cert internal/rules internal/engine internal/pool internal/config internal/hosts internal/input internal/link"
 
 // mayImport has a row for each layer, with the other layers that it may import. A package belongs to the
 // nearest directory that has a row: cluster/state belongs to cluster, and cluster/durable is a layer of its own.
 // A row may also name one package of a layer. Every test may also import internal/tests.
 var mayImport = map[string]struct{ code, tests string }{
-	"cmd/onced": {code: "cmd/onced/internal/ctl cmd/onced/internal/console api gateway gateway/config gateway/remote wire cluster fsm cert " +
+	"cmd/onced": {code: "cmd/onced/internal/ctl cmd/onced/internal/console api gateway gateway/config gateway/remote wire cluster cluster/status fsm cert " +
 		"internal/config internal/engine internal/input internal/link internal/logging internal/rules internal/timers", tests: "gateway/identity internal/shed"},
-	"cmd/onced/internal/ctl": {code: "cmd/onced/internal/importer cmd/onced/internal/console api gateway wire cluster cluster/durable fsm cert client " +
+	"cmd/onced/internal/ctl": {code: "cmd/onced/internal/importer cmd/onced/internal/console api gateway wire cluster cluster/status cluster/durable fsm cert client " +
 		"internal/engine internal/input internal/rules internal/settlecheck"},
 	"cmd/onced/internal/importer": {code: "client wire internal/jsonbody internal/link internal/rules", tests: "api cluster"},
 	"cmd/onced/internal/console":  {},
 
-	"api":             {code: "wire cluster fsm cert internal/jsonbody internal/rules internal/link internal/shed"},
+	"api":             {code: "wire cluster cluster/status fsm cert internal/jsonbody internal/rules internal/link internal/shed"},
 	"wire":            {code: "cluster fsm cert internal/rules internal/link internal/shed internal/yield"},
-	"cluster":         {code: "fsm cert cluster/clock cluster/durable cluster/rpc internal/config internal/hosts internal/frames internal/jsonbody internal/shed"},
+	"cluster":         {code: "fsm cert cluster/clock cluster/durable cluster/rpc cluster/status internal/config internal/hosts internal/frames internal/jsonbody internal/shed"},
 	"cluster/clock":   {},
 	"cluster/durable": {},
 	"cluster/rpc":     {code: "cluster/raftfix fsm internal/frames"},
+	"cluster/status":  {code: "fsm"},
 	"cert":            {code: "cluster/durable internal/input"},
 	"fsm":             {code: "internal/yield"},
 
@@ -47,7 +48,7 @@ var mayImport = map[string]struct{ code, tests string }{
 	"client":   {code: "internal/rules internal/engine internal/hosts internal/input internal/link", tests: "api wire cluster"},
 	"clients":  {code: "client wire internal/rules"},
 	"examples": {code: "client", tests: "internal/settlecheck"},
-	"tools":    {code: "api gateway gateway/config gateway/remote wire cluster fsm cert client internal/jsonbody internal/rules internal/timers internal/tests"},
+	"tools":    {code: "api gateway gateway/config gateway/remote wire cluster cluster/status fsm cert client internal/jsonbody internal/rules internal/timers internal/tests"},
 
 	"internal/config":      {},
 	"internal/engine":      {code: "internal/rules"},
@@ -63,7 +64,7 @@ var mayImport = map[string]struct{ code, tests string }{
 	"internal/shed":        {},
 	"internal/timers":      {},
 	"internal/yield":       {},
-	"internal/tests":       {code: "api wire cluster fsm internal/link", tests: "cert client internal/rules internal/shed internal/timers"}, // it starts nodes
+	"internal/tests":       {code: "api wire cluster cluster/status fsm internal/link", tests: "cert client internal/rules internal/shed internal/timers"}, // it starts nodes
 }
 
 // layerOf returns the layer of a directory, or "." if it has none.

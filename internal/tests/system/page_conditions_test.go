@@ -21,7 +21,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/internal/tests/eventually"
 )
 
@@ -35,11 +35,11 @@ type condition struct {
 
 // report is a response of GET /v1/cluster. Before a condition changes it, n1 leads three healthy nodes, and the
 // gateways a and b serve the shop.
-type report struct{ cluster.ClusterStatus }
+type report struct{ status.Cluster }
 
 func (s *report) down(nodes ...int) {
 	for _, i := range nodes {
-		s.Nodes[i] = cluster.NodeStatus{ID: s.Nodes[i].ID, RaftAddr: s.Nodes[i].RaftAddr, Voter: true}
+		s.Nodes[i] = status.Node{ID: s.Nodes[i].ID, RaftAddr: s.Nodes[i].RaftAddr, Voter: true}
 	}
 }
 
@@ -53,9 +53,9 @@ func (s *report) disk(free, store int64) { s.Nodes[1].DiskFree, s.Nodes[1].Store
 
 func (s *report) store(percent int64) { s.Nodes[1].StoreBytes, s.Nodes[1].StoreLimit = percent, 100 }
 
-func (s *report) token(t cluster.EndingToken, hoursLeft cluster.Stamp) {
+func (s *report) token(t status.EndingToken, hoursLeft status.Stamp) {
 	t.Name, t.UsedAt, t.EndsAt = "shop", s.ClusterTime, s.ClusterTime+hoursLeft*3600_000
-	s.EndingTokens = []cluster.EndingToken{t}
+	s.EndingTokens = []status.EndingToken{t}
 }
 
 const allIsWell = "No action is needed"
@@ -99,17 +99,17 @@ var conditions = []condition{
 	{alert: "OncedNodeRefuses", warns: "overloaded, and some new keys get 503 at n2", page: "The cluster is overloaded", cause: func(s *report) { s.Nodes[1].Overloaded = true }},
 	{alert: "OncedNodesDiffer", warns: "different settings for keys", page: "Node configurations differ", cause: func(s *report) { s.Nodes[1].SettingsDigest = "other" }},
 	{warns: "accepts plaintext", page: "Unauthenticated access is allowed", cause: func(s *report) { s.Nodes[1].TLS = "migration" }},
-	{warns: "were set back", page: "were set back", cause: func(s *report) { s.TimeAhead = cluster.LargeClockStep.Milliseconds() + 1 }},
-	{page: allIsWell, cause: func(s *report) { s.TimeAhead = cluster.LargeClockStep.Milliseconds() }},
+	{warns: "were set back", page: "were set back", cause: func(s *report) { s.TimeAhead = status.LargeClockStep.Milliseconds() + 1 }},
+	{page: allIsWell, cause: func(s *report) { s.TimeAhead = status.LargeClockStep.Milliseconds() }},
 
-	{warns: "expires in 5h", page: "The token shop expires in", cause: func(s *report) { s.token(cluster.EndingToken{}, 5) }},
-	{warns: "has expired", page: "The token shop has expired", cause: func(s *report) { s.token(cluster.EndingToken{}, -1) }},
-	{warns: "the old secret", page: "The old secret of shop", cause: func(s *report) { s.token(cluster.EndingToken{Secret: cluster.OldSecret}, 5) }},
+	{warns: "expires in 5h", page: "The token shop expires in", cause: func(s *report) { s.token(status.EndingToken{}, 5) }},
+	{warns: "has expired", page: "The token shop has expired", cause: func(s *report) { s.token(status.EndingToken{}, -1) }},
+	{warns: "the old secret", page: "The old secret of shop", cause: func(s *report) { s.token(status.EndingToken{Secret: status.OldSecret}, 5) }},
 	{warns: "has 2 duplicates", page: "The unique field email has 2 duplicates", cause: func(s *report) {
-		s.Unique = []cluster.UniqueStatus{{Field: "email", State: cluster.UniqueComplete, Duplicates: 2}}
+		s.Unique = []status.UniqueField{{Field: "email", State: status.UniqueComplete, Duplicates: 2}}
 	}},
 	{warns: "stuck at the resource r1", page: "The build of the unique field email is stuck", cause: func(s *report) {
-		s.Unique = []cluster.UniqueStatus{{Field: "email", State: cluster.UniqueBuilding, StuckAt: &cluster.ResourceName{Namespace: "shop", ID: "r1"}}}
+		s.Unique = []status.UniqueField{{Field: "email", State: status.UniqueBuilding, StuckAt: &status.ResourceName{Namespace: "shop", ID: "r1"}}}
 	}},
 
 	{alert: "OncedGatewaysDiffer", fails: "different configurations", page: "Gateway configurations differ", cause: func(s *report) { s.Gateways[1].Settings = "other" }},
@@ -117,7 +117,7 @@ var conditions = []condition{
 	{fails: "does not trust the CA", page: "will be unable to connect", cause: func(s *report) { s.Gateways[1].Missing = "new" }},
 	{warns: "these have none: b", page: "has no service name", cause: func(s *report) { s.Gateways[1].Service, s.Gateways[1].Upstream = "", "other" }},
 	{alert: "OncedRouteProblem", warns: "route /pay of shop", page: "Route /pay of shop has a problem", cause: func(s *report) {
-		s.Gateways[1].Problems = []cluster.RouteProblem{{Route: "/pay", Kind: "refuses", Text: "no key"}}
+		s.Gateways[1].Problems = []status.RouteProblem{{Route: "/pay", Kind: "refuses", Text: "no key"}}
 	}},
 }
 
@@ -159,7 +159,7 @@ func TestThePageShowsWhateverStatusReports(t *testing.T) {
 			s.Nodes[i].ID, s.Nodes[i].DiskFree = fmt.Sprint("n", i+1), new(int64(100e9))
 		}
 		for _, name := range []string{"a", "b"} {
-			s.Gateways = append(s.Gateways, cluster.Gateway{Name: name, Service: "shop", Settings: "same", Upstream: "same"})
+			s.Gateways = append(s.Gateways, status.Gateway{Name: name, Service: "shop", Settings: "same", Upstream: "same"})
 		}
 		return s
 	}
@@ -182,7 +182,7 @@ func TestThePageShowsWhateverStatusReports(t *testing.T) {
 
 	// look returns what the command complains of, whether it fails, and the top of the page.
 	look := func(s *report) (said string, failed bool, page string) {
-		cluster.MarkDifferences(s.Gateways)
+		status.MarkDifferences(s.Gateways)
 		s.Term = current.Load().Term + 1 // tells this report from the last
 		current.Store(s)
 		b.eval(`void refresh()`)

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cluster/status"
 )
 
 // replace kills a random host and calls damage, which ruins its disk and restarts its node. If
@@ -110,8 +110,8 @@ func (l *lane) allVote() bool {
 		if p == nil {
 			return false
 		}
-		status, err := p.node.Status(ctx)
-		if err != nil || len(status.Nodes) != nodes || slices.ContainsFunc(status.Nodes, func(s cluster.NodeStatus) bool { return !s.Voter }) {
+		report, err := p.node.Status(ctx)
+		if err != nil || len(report.Nodes) != nodes || slices.ContainsFunc(report.Nodes, func(s status.Node) bool { return !s.Voter }) {
 			return false
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/onced/onced/api"
-	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/cmd/onced/internal/console"
 )
 
@@ -18,11 +18,11 @@ func TestTheTableOfBlockedKeysFitsATerminal(t *testing.T) {
 	keys := []api.Record{
 		{
 			Key: "0190d2c4-7b1e-7c3a-9d55-0242ac120002", Namespace: "authorization:2c26b46b68ffc68ff99b453c1d304134", Hash: "5d0f2c1a", Attempt: 1,
-			CreatedAt: cluster.Stamp(now.Add(-119 * time.Second).UnixMilli()), Route: "/v1/accounts/{account}/charges/{id}/refund", Method: "POST",
+			CreatedAt: status.Stamp(now.Add(-119 * time.Second).UnixMilli()), Route: "/v1/accounts/{account}/charges/{id}/refund", Method: "POST",
 			Path: "/v1/accounts/acct_1032D82eZvKYlo2C/charges/ch_1/refund", Node: "payments-onced-2",
 		},
-		{Key: `$(rm -rf ~)'`, Namespace: "default", Hash: "00000000", Attempt: 12, CreatedAt: cluster.Stamp(now.Add(-50 * time.Hour).UnixMilli())},
-		{Key: "-x7", Namespace: "-x", Hash: "00000001", Attempt: 1, CreatedAt: cluster.Stamp(now.UnixMilli())},
+		{Key: `$(rm -rf ~)'`, Namespace: "default", Hash: "00000000", Attempt: 12, CreatedAt: status.Stamp(now.Add(-50 * time.Hour).UnixMilli())},
+		{Key: "-x7", Namespace: "-x", Hash: "00000001", Attempt: 1, CreatedAt: status.Stamp(now.UnixMilli())},
 	}
 	var out strings.Builder
 	if err := printBlocked(&out, keys, now); err != nil {

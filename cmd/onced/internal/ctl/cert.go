@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/cert"
-	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/cmd/onced/internal/console"
 )
 
@@ -62,14 +62,14 @@ type fileAndNodes struct {
 
 // askNodes returns the status of the cluster from the first node that gives it. A removed node that
 // still runs does not: it answers 503. If no node does, the error is that of the last one.
-func (c *fileAndNodes) askNodes(ctx context.Context) (status cluster.ClusterStatus, err error) {
+func (c *fileAndNodes) askNodes(ctx context.Context) (report status.Cluster, err error) {
 	for _, addr := range c.Addr {
 		one := target{reach: reach{[]string{addr}, c.Timeout}, TLS: c.File}
-		if _, status, err = one.status(ctx); err == nil {
+		if _, report, err = one.status(ctx); err == nil {
 			break
 		}
 	}
-	return status, err
+	return report, err
 }
 
 type certStatusCmd struct{ fileAndNodes }
@@ -80,7 +80,7 @@ func (c *certStatusCmd) Run(s *console.Session) error {
 	if err != nil {
 		return err
 	}
-	status, statusErr := c.askNodes(s.Ctx)
+	report, statusErr := c.askNodes(s.Ctx)
 	fmt.Fprintf(s.Stdout, "%s: %s\n", c.File, f.Digest())
 	table := console.NewTable(s.Stdout, "AUTHORITY\tUSE\tFROM\tUNTIL")
 	use := "signs"
@@ -95,7 +95,7 @@ func (c *certStatusCmd) Run(s *console.Session) error {
 		return s.Printf("Could not query the nodes: %s.\n", console.OneLine(statusErr))
 	}
 	fmt.Fprintln(table, "NODE\tTLS\tFILE")
-	for _, n := range status.Nodes {
+	for _, n := range report.Nodes {
 		fmt.Fprintf(table, "%s\t%s\t%s\n", n.ID, n.TLS, cmp.Or(n.ClusterFile, "–"))
 	}
 	return table.Flush()
@@ -124,16 +124,16 @@ func (c *certRotateCmd) Run(s *console.Session) error {
 	if err != nil {
 		return err
 	}
-	status, statusErr := c.askNodes(s.Ctx)
+	report, statusErr := c.askNodes(s.Ctx)
 	if statusErr != nil {
 		fmt.Fprintf(s.Stdout, "Could not verify that all nodes have this file: %s.\n", console.OneLine(statusErr))
 	}
-	for _, n := range status.Nodes {
+	for _, n := range report.Nodes {
 		if n.ClusterFile != "" && n.ClusterFile != f.Digest() {
 			return fmt.Errorf("%s has a different cluster file (%s) than %s (%s): copy the newer one to every host, and wait 10 s for the nodes to read it", n.ID, n.ClusterFile, c.File, f.Digest())
 		}
 	}
-	for _, g := range status.Gateways {
+	for _, g := range report.Gateways {
 		if g.Missing != "" && !c.Force {
 			return fmt.Errorf("the gateway %s does not trust %q yet, and would lose its connection to the cluster: replace its --tls file with the output of `onced cert ca %s`, and wait 10 s. To continue anyway, pass --force", g.Name, g.Missing, console.ShellQuoted(c.File))
 		}

@@ -5,12 +5,12 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cluster/status"
 )
 
 func TestStatusWarnsOnceOfEachProblemOfARoute(t *testing.T) {
-	refuses := []cluster.RouteProblem{{Route: "/pay", Kind: "refuses", Text: "no\x1b key"}}
-	got := statusWarnings(cluster.ClusterStatus{Gateways: []cluster.Gateway{
+	refuses := []status.RouteProblem{{Route: "/pay", Kind: "refuses", Text: "no\x1b key"}}
+	got := statusWarnings(status.Cluster{Gateways: []status.Gateway{
 		{Name: "a", Service: "shop", Problems: refuses}, {Name: "b", Service: "shop"}, {Name: "c", Service: "shop", Problems: refuses}, {Name: "d", Service: "mail", Problems: refuses},
 	}})
 	if len(got) != 2 || !strings.HasPrefix(got[0], "route /pay of shop (at a, c): no") || strings.Contains(got[0], "\x1b") {
@@ -19,11 +19,11 @@ func TestStatusWarnsOnceOfEachProblemOfARoute(t *testing.T) {
 }
 
 func TestStatusNeverAdvisesAStepThatEndsTheQuorum(t *testing.T) {
-	intact := cluster.NodeStatus{Voter: true, Healthy: true}
-	down := cluster.NodeStatus{Voter: true}
-	marked := cluster.NodeStatus{Voter: true, StoreDamaged: true}
-	full := cluster.NodeStatus{Voter: true, Healthy: true, StoreBytes: 1, StoreLimit: 1}
-	for want, nodes := range map[string][]cluster.NodeStatus{
+	intact := status.Node{Voter: true, Healthy: true}
+	down := status.Node{Voter: true}
+	marked := status.Node{Voter: true, StoreDamaged: true}
+	full := status.Node{Voter: true, Healthy: true, StoreBytes: 1, StoreLimit: 1}
+	for want, nodes := range map[string][]status.Node{
 		"n2 is damaged: replace the node":                                      {intact, marked, intact},
 		"n2 is damaged: keep it running for its vote, and first bring back n3": {intact, marked, down},
 		"run `onced node remove` before you stop it":                           {intact, marked},
@@ -34,7 +34,7 @@ func TestStatusNeverAdvisesAStepThatEndsTheQuorum(t *testing.T) {
 		for i := range nodes {
 			nodes[i].ID = "n" + string(rune('1'+i))
 		}
-		s := cluster.ClusterStatus{Leader: "n1", Nodes: nodes}
+		s := status.Cluster{Leader: "n1", Nodes: nodes}
 		if err := errors.Join(clusterFault(s), storeFault(s)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("it says %v, want %s", err, want)
 		}
@@ -42,28 +42,28 @@ func TestStatusNeverAdvisesAStepThatEndsTheQuorum(t *testing.T) {
 }
 
 func TestStatusWarnsOfClocksThatWereSetBack(t *testing.T) {
-	if got := statusWarnings(cluster.ClusterStatus{TimeAhead: 55 * 24 * 3600 * 1000}); len(got) != 1 || !strings.HasPrefix(got[0], "cluster time is 55d ahead") {
+	if got := statusWarnings(status.Cluster{TimeAhead: 55 * 24 * 3600 * 1000}); len(got) != 1 || !strings.HasPrefix(got[0], "cluster time is 55d ahead") {
 		t.Errorf("the warnings are %q", got)
 	}
-	if got := statusWarnings(cluster.ClusterStatus{TimeAhead: 1500}); len(got) > 0 {
+	if got := statusWarnings(status.Cluster{TimeAhead: 1500}); len(got) > 0 {
 		t.Errorf("a small correction gives %q", got)
 	}
 }
 
 func TestStatusShowsTheSettingsThatTheNodeReports(t *testing.T) {
 	for _, tc := range []struct {
-		settings    *cluster.KeySettings
+		settings    *status.KeySettings
 		otherDigest string
 		want        string
 	}{
 		{nil, "bb", ""}, // a node of 0.10.0, which may have unique fields
-		{&cluster.KeySettings{TTL: 86_400_000}, "aa", "Settings: TTL 24h, no unique fields.\n"},
-		{&cluster.KeySettings{TTL: 600_000}, "", "Settings: TTL 10m, no unique fields.\n"},
-		{&cluster.KeySettings{TTL: 90_500, Unique: []string{"email", "a\nn2 \x1b"}}, "aa", `Settings: TTL 1m30.5s, unique fields "email", "a\nn2 \x1b".` + "\n"},
-		{&cluster.KeySettings{TTL: 5400_000}, "bb", "Settings of n1 (the nodes differ): TTL 1h30m, no unique fields.\n"},
+		{&status.KeySettings{TTL: 86_400_000}, "aa", "Settings: TTL 24h, no unique fields.\n"},
+		{&status.KeySettings{TTL: 600_000}, "", "Settings: TTL 10m, no unique fields.\n"},
+		{&status.KeySettings{TTL: 90_500, Unique: []string{"email", "a\nn2 \x1b"}}, "aa", `Settings: TTL 1m30.5s, unique fields "email", "a\nn2 \x1b".` + "\n"},
+		{&status.KeySettings{TTL: 5400_000}, "bb", "Settings of n1 (the nodes differ): TTL 1h30m, no unique fields.\n"},
 	} {
 		var out strings.Builder
-		err := printStatus(&out, cluster.ClusterStatus{Node: "n1", Settings: tc.settings, Nodes: []cluster.NodeStatus{{ID: "n1", SettingsDigest: "aa"}, {ID: "n2", SettingsDigest: tc.otherDigest}}})
+		err := printStatus(&out, status.Cluster{Node: "n1", Settings: tc.settings, Nodes: []status.Node{{ID: "n1", SettingsDigest: "aa"}, {ID: "n2", SettingsDigest: tc.otherDigest}}})
 		if belowTable := strings.SplitAfterN(out.String(), "\n", 4)[3]; err != nil || belowTable != tc.want {
 			t.Errorf("below the table is %q, want %q (%v)", belowTable, tc.want, err)
 		}
@@ -72,17 +72,17 @@ func TestStatusShowsTheSettingsThatTheNodeReports(t *testing.T) {
 
 func TestStatusCountsWhatAReadyNodeHasStored(t *testing.T) {
 	for _, tc := range []struct {
-		records cluster.Records
+		records status.Records
 		ready   bool
 		want    string
 	}{
-		{cluster.Records{Claimed: 1, Completed: 4, Unknown: 2, Resources: 3}, true, "Stored: 3 resources, 7 keys.\n"},
-		{cluster.Records{Completed: 1, Resources: 1}, true, "Stored: 1 resource, 1 key.\n"},
-		{cluster.Records{}, true, "Stored: 0 resources, 0 keys.\n"},
-		{cluster.Records{}, false, ""},
+		{status.Records{Claimed: 1, Completed: 4, Unknown: 2, Resources: 3}, true, "Stored: 3 resources, 7 keys.\n"},
+		{status.Records{Completed: 1, Resources: 1}, true, "Stored: 1 resource, 1 key.\n"},
+		{status.Records{}, true, "Stored: 0 resources, 0 keys.\n"},
+		{status.Records{}, false, ""},
 	} {
 		var out strings.Builder
-		err := printStatus(&out, cluster.ClusterStatus{Node: "n2", Records: tc.records, Nodes: []cluster.NodeStatus{{ID: "n1", Healthy: true}, {ID: "n2", Healthy: tc.ready}}})
+		err := printStatus(&out, status.Cluster{Node: "n2", Records: tc.records, Nodes: []status.Node{{ID: "n1", Healthy: true}, {ID: "n2", Healthy: tc.ready}}})
 		if belowTable := strings.SplitAfterN(out.String(), "\n", 4)[3]; err != nil || belowTable != tc.want {
 			t.Errorf("below the table is %q, want %q (%v)", belowTable, tc.want, err)
 		}
@@ -98,9 +98,9 @@ func TestANodeWithoutALeaderOrAQuorumSpeaksOnlyOfItself(t *testing.T) {
 		{"n2", "", "n2 n3", "n1 reaches no quorum: "},
 		{"n2", "", "n3 n4", "missing or not ready: n3, n4: "},
 	} {
-		s := cluster.ClusterStatus{Node: "n1", Leader: tc.leader, ClaimedLeader: tc.claimed}
+		s := status.Cluster{Node: "n1", Leader: tc.leader, ClaimedLeader: tc.claimed}
 		for _, id := range []string{"n1", "n2", "n3", "n4"} {
-			s.Nodes = append(s.Nodes, cluster.NodeStatus{ID: id, RaftAddr: id + ":7001", Voter: id != "n4", Healthy: !strings.Contains(tc.silent, id)})
+			s.Nodes = append(s.Nodes, status.Node{ID: id, RaftAddr: id + ":7001", Voter: id != "n4", Healthy: !strings.Contains(tc.silent, id)})
 		}
 		if err := clusterFault(s); err == nil || !strings.HasPrefix(err.Error(), tc.want) {
 			t.Errorf("%+v: it says %v", tc, err)

@@ -14,7 +14,7 @@ import (
 
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/cert"
-	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/cmd/onced/internal/console"
 )
 
@@ -121,7 +121,7 @@ func (c *tokenListCmd) Run(s *console.Session) error {
 	return err
 }
 
-func orElse(t cluster.Stamp, none string) string {
+func orElse(t status.Stamp, none string) string {
 	if t == 0 {
 		return none
 	}

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/api"
-	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/engine"
@@ -42,23 +42,23 @@ func (c *oneField) ask(s *console.Session, method, path string, query url.Values
 
 // watch polls the field until done returns true or an error, and shows its progress on a terminal. The field's State is
 // "" if the cluster lacks it. The work does not depend on any one node, so watch gives up only after --timeout without a status.
-func (c *oneField) watch(s *console.Session, done func(cluster.UniqueStatus, cluster.ClusterStatus) (bool, error)) error {
+func (c *oneField) watch(s *console.Session, done func(status.UniqueField, status.Cluster) (bool, error)) error {
 	show := func(string) {}
 	if stderr, ok := s.Stderr.(console.TextWriter); ok && console.IsTerminal(stderr.To) {
 		show = func(line string) { fmt.Fprint(stderr.To, "\r\x1b[K", line) }
 	}
 	defer show("")
 	for seenAt := time.Now(); ; {
-		_, status, err := c.status(s.Ctx)
-		if err == nil && status.Leader == "" {
-			err = leaderFault(status)
+		_, report, err := c.status(s.Ctx)
+		if err == nil && report.Leader == "" {
+			err = leaderFault(report)
 		}
 		if err == nil {
-			field := fieldIn(status, c.Field)
-			if finished, err := done(field, status); finished || err != nil {
+			field := fieldIn(report, c.Field)
+			if finished, err := done(field, report); finished || err != nil {
 				return err
 			}
-			show(fieldProgress(field, status))
+			show(fieldProgress(field, report))
 			seenAt = time.Now()
 		}
 		if err != nil && time.Since(seenAt) > c.Timeout {
@@ -72,21 +72,21 @@ func (c *oneField) watch(s *console.Session, done func(cluster.UniqueStatus, clu
 
 // awaitRemoval waits while the field is being removed.
 func (c *oneField) awaitRemoval(s *console.Session) error {
-	return c.watch(s, func(field cluster.UniqueStatus, _ cluster.ClusterStatus) (bool, error) {
-		return field.State != cluster.UniqueRemoving, nil
+	return c.watch(s, func(field status.UniqueField, _ status.Cluster) (bool, error) {
+		return field.State != status.UniqueRemoving, nil
 	})
 }
 
-func fieldIn(s cluster.ClusterStatus, name string) cluster.UniqueStatus {
-	if i := slices.IndexFunc(s.Unique, func(f cluster.UniqueStatus) bool { return f.Field == name }); i >= 0 {
+func fieldIn(s status.Cluster, name string) status.UniqueField {
+	if i := slices.IndexFunc(s.Unique, func(f status.UniqueField) bool { return f.Field == name }); i >= 0 {
 		return s.Unique[i]
 	}
-	return cluster.UniqueStatus{Field: name}
+	return status.UniqueField{Field: name}
 }
 
 // fieldProgress describes the state of a field in a few words.
-func fieldProgress(f cluster.UniqueStatus, s cluster.ClusterStatus) string {
-	if f.State == cluster.UniqueBuilding || f.State == cluster.UniqueChecking {
+func fieldProgress(f status.UniqueField, s status.Cluster) string {
+	if f.State == status.UniqueBuilding || f.State == status.UniqueChecking {
 		return fmt.Sprintf("%s, %d of %d resources", f.State, min(f.Indexed, s.Records.Resources), s.Records.Resources)
 	}
 	return f.State
@@ -99,22 +99,22 @@ type uniqueAddCmd struct {
 }
 
 func (c *uniqueAddCmd) Run(s *console.Session) error {
-	if _, status, err := c.status(s.Ctx); err == nil && fieldIn(status, c.Field).State == cluster.UniqueRemoving { // the next call reports an error
+	if _, report, err := c.status(s.Ctx); err == nil && fieldIn(report, c.Field).State == status.UniqueRemoving { // the next call reports an error
 		if err := c.awaitRemoval(s); err != nil {
 			return err
 		}
 	}
-	var field cluster.UniqueStatus
+	var field status.UniqueField
 	if err := c.ask(s, http.MethodPost, "/v1/unique", nil, map[string]any{"field": c.Field, "force": c.Force}, &field); err != nil {
 		return err
 	}
-	if field.State != cluster.UniqueComplete && c.NoWait {
+	if field.State != status.UniqueComplete && c.NoWait {
 		return s.Printf("The unique field %q is being built: `onced status` shows its progress.\n", c.Field)
 	}
-	if field.State != cluster.UniqueComplete {
-		err := c.watch(s, func(now cluster.UniqueStatus, status cluster.ClusterStatus) (bool, error) {
+	if field.State != status.UniqueComplete {
+		err := c.watch(s, func(now status.UniqueField, report status.Cluster) (bool, error) {
 			field = now
-			return c.isComplete(s, now, status)
+			return c.isComplete(s, now, report)
 		})
 		if err != nil {
 			return err
@@ -127,9 +127,9 @@ func (c *uniqueAddCmd) Run(s *console.Session) error {
 }
 
 // isComplete reports whether the build has ended, or why it does not continue.
-func (c *uniqueAddCmd) isComplete(s *console.Session, field cluster.UniqueStatus, status cluster.ClusterStatus) (bool, error) {
-	if field.State == cluster.UniqueBuilding || field.State == cluster.UniqueChecking {
-		return false, buildFault(field, status)
+func (c *uniqueAddCmd) isComplete(s *console.Session, field status.UniqueField, report status.Cluster) (bool, error) {
+	if field.State == status.UniqueBuilding || field.State == status.UniqueChecking {
+		return false, buildFault(field, report)
 	}
 	// The status may be that of a node that lags behind. A page of duplicates is up to date.
 	var page api.DuplicatePage
@@ -137,14 +137,14 @@ func (c *uniqueAddCmd) isComplete(s *console.Session, field cluster.UniqueStatus
 	if isNotFound(err) {
 		return false, fmt.Errorf("the field %q was removed before it was complete", c.Field)
 	}
-	return page.Complete && field.State == cluster.UniqueComplete, nil // after another error, the next poll asks again
+	return page.Complete && field.State == status.UniqueComplete, nil // after another error, the next poll asks again
 }
 
 // buildFault returns why the build of a field cannot continue, or nil.
-func buildFault(f cluster.UniqueStatus, s cluster.ClusterStatus) error {
-	leaderIsFull := slices.ContainsFunc(s.Nodes, func(n cluster.NodeStatus) bool { return n.ID == s.Leader && isFull(n) })
+func buildFault(f status.UniqueField, s status.Cluster) error {
+	leaderIsFull := slices.ContainsFunc(s.Nodes, func(n status.Node) bool { return n.ID == s.Leader && isFull(n) })
 	switch {
-	case f.State != cluster.UniqueBuilding && f.State != cluster.UniqueChecking:
+	case f.State != status.UniqueBuilding && f.State != status.UniqueChecking:
 	case f.StuckAt != nil:
 		return fmt.Errorf("the build of the unique field %q is stuck at the resource %s in the namespace %q, which has more than %d values: delete that resource, or remove the field",
 			f.Field, f.StuckAt.ID, f.StuckAt.Namespace, fsm.MaxIndexedValues)
@@ -154,7 +154,7 @@ func buildFault(f cluster.UniqueStatus, s cluster.ClusterStatus) error {
 	return nil
 }
 
-func duplicatesWarning(f cluster.UniqueStatus) string {
+func duplicatesWarning(f status.UniqueField) string {
 	if f.Duplicates == 0 {
 		return ""
 	}
