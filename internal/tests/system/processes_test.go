@@ -287,6 +287,9 @@ func (c *processes) load(workers int, nodes ...int) *load {
 	return l
 }
 
+// loadData has a value for a cluster with --unique email.
+func loadData(key string) string { return `{"email":"` + key + `"}` }
+
 func (l *load) work(w, node int) {
 	for n := 0; ; n++ {
 		select {
@@ -296,7 +299,7 @@ func (l *load) work(w, node int) {
 		}
 		key := fmt.Sprintf("load-%p-%d-%d", l, w, n)
 		begun := time.Now()
-		a, err := l.c.create(node, key, fmt.Sprintf(`{"n":%d}`, n))
+		a, err := l.c.create(node, key, loadData(key))
 		took := time.Since(begun)
 		l.mu.Lock()
 		l.longest = max(l.longest, took)
@@ -357,9 +360,7 @@ func (l *load) allStand() {
 	for key, want := range l.acked {
 		node := up[i%len(up)]
 		i++
-		var n int
-		fmt.Sscanf(key[strings.LastIndex(key, "-")+1:], "%d", &n)
-		got, err := l.c.create(node, key, fmt.Sprintf(`{"n":%d}`, n))
+		got, err := l.c.create(node, key, loadData(key))
 		if err != nil || got.body != want.body || got.status != want.status || !got.replayed {
 			if wrong++; wrong <= 5 {
 				l.c.t.Errorf("%s on %s: %v %+v, first answer was %+v", key, l.c.nodes[node].ID, err, got, want)

@@ -5,6 +5,7 @@ import (
 	"net/http"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 
@@ -19,6 +20,52 @@ func TestARollingUpgradeFromTheLastRelease(t *testing.T) {
 	released.Need(t)
 	t.Run("a named service", func(t *testing.T) { upgradeOneByOne(t, "--service", "shop") })
 	t.Run("an unnamed service", func(t *testing.T) { upgradeOneByOne(t) })
+	t.Run("nodes that differ in --unique", upgradeWithDifferingFlags)
+}
+
+// upgradeWithDifferingFlags has a node without the flag, which has stored a duplicate, and one with a name that
+// the new release would refuse if it were not in use.
+func upgradeWithDifferingFlags(t *testing.T) {
+	flags := [][]string{nil, {"--unique", "email"}, {"--unique", "email,user[name]"}}
+	c := newProcesses(t, 3)
+	built(t, smallGenerations)
+	c.binary = ofRelease(released.Last())
+	for i := range c.nodes {
+		c.extra = flags[i]
+		c.start(i)
+	}
+	c.awaitReady()
+	users := kept{}
+	for i := range c.nodes {
+		c.signUp(i, users)
+	}
+	c.mustCreate(0, "duplicate", users["user-1"].data)
+	users["literal"] = told{`{"user[name]":"ann"}`, c.mustCreate(2, "literal", `{"user[name]":"ann"}`)}
+
+	for i := range c.nodes {
+		c.client.CloseIdleConnections()
+		under := c.load(2, c.others(i)...)
+		under.awaitMore(50)
+		c.extra = flags[i]
+		c.replace(i, smallGenerations)
+		if i == len(c.nodes)-1 { // the load also covers the change of level, and the builds
+			c.awaitLevel(int(fsm.FeatureLevel))
+			c.must("unique", "add", "email")
+			c.must("unique", "add", "user[name]")
+		}
+		under.awaitMore(50)
+		under.end()
+		under.noFailures()
+		under.allStand()
+		for key, response := range under.acked {
+			users[key] = told{loadData(key), response}
+		}
+	}
+	users.areUnique(c, 0)
+	if listed := c.must("unique", "duplicates", "email"); strings.Count(listed, "duplicate_of") != 1 {
+		t.Errorf("the duplicates are %s", listed)
+	}
+	c.agree()
 }
 
 func upgradeOneByOne(t *testing.T, sidecarFlags ...string) {
