@@ -191,7 +191,7 @@ type keyHistory struct {
 	effects []*history.Effect
 }
 
-// byKey splits h by key. The calls and effects of each key are ordered by their begin.
+// byKey splits h by key, without the calls about the late field. The calls and effects of each key are ordered by their begin.
 func byKey(h *history.History) []*keyHistory {
 	index := map[history.Key]*keyHistory{}
 	var all []*keyHistory
@@ -203,8 +203,10 @@ func byKey(h *history.History) []*keyHistory {
 		return index[k]
 	}
 	for _, c := range h.Calls {
-		k := historyOf(c.Of())
-		k.calls = append(k.calls, c)
+		if !c.AboutField() {
+			k := historyOf(c.Of())
+			k.calls = append(k.calls, c)
+		}
 	}
 	for _, e := range h.Effects {
 		k := historyOf(e.Of())
@@ -269,6 +271,9 @@ func (j *judgement) doubts(ctx context.Context, v *Verdict) (why []string) {
 	}
 	if j.h.Run.TestsExpiry && j.expired.AcrossLeaders == 0 {
 		doubt("no key was seen to expire across a change of leader")
+	}
+	if slices.ContainsFunc(j.h.Calls, (*history.Call).AboutField) && !slices.ContainsFunc(j.h.Calls, isFinalList) {
+		doubt("the unique field %s was not complete at the end", history.LateField)
 	}
 	if j.untestedPartitions > 0 {
 		doubt("a partitioned leader was sent no new key")

@@ -79,10 +79,13 @@ const (
 	mayComplete
 )
 
+// longestSent is how long a node may send the command of a call. It is more than --max-wait and --request-timeout together.
+const longestSent = history.Nano(45 * time.Second)
+
 // sentUntil returns the latest time at which a node may send the command: the end of the call, but
-// at most 45 s after it began. That is more than --max-wait and --request-timeout together.
+// at most longestSent after it began.
 func (op *operation) sentUntil() history.Nano {
-	return min(op.end, op.begin+history.Span(45*time.Second))
+	return min(op.end, op.begin+longestSent)
 }
 
 // readOnly reports whether the operation, as answered, changes nothing. If a history has a valid

@@ -13,12 +13,14 @@ import (
 //	50 ms   a delete is sent, and gets no answer   it may be gone from 50 ms on
 //	70 ms   a delete is sent, and gets 204 at 80   it is gone by 80 ms
 //
-// A delete leaves the key's record as it is. So the model of the key (model.go) ignores deletes, and
-// thereby demands that a retry still gets the original response, and creates nothing.
+// A delete leaves the key's record in place. So the model of the key (model.go) ignores deletes, and
+// thereby demands that a retry creates nothing. The retry gets the original response, unless the delete has erased it.
 type resource struct {
 	key      *keyHistory
 	created  *history.Call // the first 201 that showed it
+	original *history.Call // the 201 that was no replay, or nil if that response was lost
 	unique   string        // its unique value, if any
+	seats    []string      // its values in the late field (field.go)
 	goneFrom history.Nano  // when the first delete that may have had an effect began, or Never
 	deleted  *history.Call // the first delete that was acknowledged, or nil
 }
@@ -39,6 +41,12 @@ func (j *judgement) resources() (byID map[string]*resource, all []*resource) {
 			if c.End < r.created.End {
 				r.created = c
 			}
+			if !c.Answer.Replayed && (r.original == nil || c.End < r.original.End) {
+				r.original = c
+			}
+			if c.Seats != nil {
+				r.seats = c.Seats
+			}
 			if c.Unique != "" {
 				r.unique = c.Unique
 			}
@@ -49,8 +57,7 @@ func (j *judgement) resources() (byID map[string]*resource, all []*resource) {
 		if r == nil || c.Kind != history.Delete {
 			continue
 		}
-		// A refusal has no effect. Nodes refuse deletes until all of them know the call.
-		if c.OK() || c.Ambiguous() && c.Failure != Unsent {
+		if mayHaveDeleted(c) {
 			r.goneFrom = min(r.goneFrom, c.Begin)
 		}
 		if c.OK() && (r.deleted == nil || c.End < r.deleted.End) {
@@ -60,10 +67,20 @@ func (j *judgement) resources() (byID map[string]*resource, all []*resource) {
 	return byID, all
 }
 
+// mayHaveDeleted reports whether a delete may have had an effect. Nodes refuse deletes until all of them know the
+// call, and that has none. But an erasing delete also gets a conflict if it is done, and some node has yet to apply it.
+func mayHaveDeleted(c *history.Call) bool {
+	return c.OK() || c.Ambiguous() && c.Failure != Unsent || c.Erase && c.Is("conflict")
+}
+
 // checkResources applies ruleUnique, ruleResources and ruleDeleted.
 func (j *judgement) checkResources() {
 	byID, all := j.resources()
 	j.checkUnique(all)
+	j.checkLateField(byID, all)
+	for _, k := range j.keys {
+		j.checkErased(k)
+	}
 	for _, c := range j.h.Calls {
 		switch {
 		case c.Ambiguous() || c.Is("overloaded"): // it shows nothing
@@ -77,8 +94,12 @@ func (j *judgement) checkResources() {
 	}
 }
 
-// checkUnique finds two resources with the same unique value, of which neither may have been deleted
-// before the other was created.
+// coexisted reports whether neither of two resources may have been deleted before the other was created.
+func (r *resource) coexisted(other *resource) bool {
+	return other.goneFrom > r.created.End && r.goneFrom > other.created.End
+}
+
+// checkUnique finds two resources that had the same unique value at the same time.
 func (j *judgement) checkUnique(all []*resource) {
 	holders := map[history.Key][]*resource{} // by namespace and value
 	for _, r := range all {
@@ -88,11 +109,33 @@ func (j *judgement) checkUnique(all []*resource) {
 		}
 		value := history.Key{Namespace: r.created.Namespace, Key: r.unique}
 		for _, other := range holders[value] {
-			if other.goneFrom > r.created.End && r.goneFrom > other.created.End {
+			if r.coexisted(other) {
 				j.addFinding(ruleUnique, r.key.key, "two resources have the same unique value", []*history.Call{other.created, r.created}, nil)
 			}
 		}
 		holders[value] = append(holders[value], r)
+	}
+}
+
+// erased is the problem that a retry of a create gets after an erasing delete.
+const erased = "response-not-kept"
+
+// checkErased checks that a response is erased only by an erasing delete, and is then gone from every node. A node
+// that lags may still replay it, so only the read-back must show that.
+func (j *judgement) checkErased(k *keyHistory) {
+	erasures := slices.DeleteFunc(slices.Clone(k.calls), func(c *history.Call) bool { return !c.Erase || !mayHaveDeleted(c) })
+	for _, c := range k.calls {
+		if c.Kind != history.Create {
+			continue
+		}
+		if c.Is(erased) && !slices.ContainsFunc(erasures, func(e *history.Call) bool { return e.Begin <= c.End }) {
+			j.addFinding(ruleNotLost, k.key, "a response is gone from "+c.Node+", though no delete has erased it", []*history.Call{c}, nil)
+		}
+		for _, e := range erasures {
+			if c.Final && c.OK() && e.OK() && e.End < c.Begin && c.Answer.Resource == e.Resource {
+				j.addFinding(ruleDeleted, k.key, "an erased response is still there at "+c.Node, []*history.Call{e, c}, nil)
+			}
+		}
 	}
 }
 

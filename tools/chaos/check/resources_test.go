@@ -56,6 +56,20 @@ func TestDeletes(t *testing.T) {
 		{"a read that finds no memory", func(s *story) { s.read(40, 50, "").Answer = &history.Answer{Status: 503, Problem: "overloaded"} }, ""},
 		{"a retry after a delete is replayed", func(s *story) { s.remove(20, 30, 204); s.create(40, 50, "d", true) }, ""},
 		{"a retry after a delete creates", func(s *story) { s.remove(20, 30, 204); s.create(40, 50, "e", false) }, ruleLinearizable},
+		{"a retry after an erasing delete gets 410", func(s *story) {
+			s.remove(20, 30, 204).Erase = true
+			s.refused(history.Create, 40, 50, erased).Final = true
+		}, ""},
+		{"a retry after a plain delete gets 410", func(s *story) { s.remove(20, 30, 204); s.refused(history.Create, 40, 50, erased) }, ruleNotLost},
+		{"a retry before an erasing delete gets 410", func(s *story) { s.refused(history.Create, 20, 30, erased); s.remove(40, 50, 204).Erase = true }, ruleNotLost},
+		{"gone after an erasing delete that a node has yet to apply", func(s *story) {
+			c := s.remove(20, 30, 409)
+			c.Erase, c.Answer.Problem = true, "conflict"
+			s.read(40, 50, "")
+			s.refused(history.Create, 40, 50, erased)
+		}, ""},
+		{"a node that lags replays an erased response", func(s *story) { s.remove(20, 30, 204).Erase = true; s.create(40, 50, "d", true) }, ""},
+		{"an erased response is read back", func(s *story) { s.remove(20, 30, 204).Erase = true; s.create(40, 50, "d", true).Final = true }, ruleDeleted},
 		{"the value is taken after a delete", func(s *story) { s.remove(20, 30, 204); s.sameValue(40, 50) }, ""},
 		{"the value is taken during a delete", func(s *story) { s.remove(45, 60, 204); s.sameValue(40, 50) }, ""},
 		{"the value is taken before a delete", func(s *story) { s.remove(60, 70, 204); s.sameValue(40, 50) }, ruleUnique},

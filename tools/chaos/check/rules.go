@@ -22,8 +22,8 @@ import (
 // Each check below applies one rule, and counts in j.examined what it has looked at. A check with a
 // keyHistory runs once for each key, whose calls are ordered by their begin. ruleLinearizable has no
 // check here: linear.go applies it, with the model. resources.go applies the rules for resources,
-// expiry.go ruleStaysExpired, quorum.go ruleQuorum, and library.go ruleLibrary. clock.go says how much
-// earlier than promised a record or a lease may expire, because clocks differ or step.
+// with field.go, expiry.go ruleStaysExpired, quorum.go ruleQuorum, and library.go ruleLibrary. clock.go says
+// how much earlier than promised a record or a lease may expire, because clocks differ or step.
 //
 // Often it is unknown when something happened within a call. A rule then assumes the times that
 // excuse the cluster, so that each finding is a broken promise.
@@ -64,7 +64,7 @@ var allRules = []struct{ name, says string }{
 	{ruleFences, "a request that starts later gets a higher fencing token, so a database can refuse an outdated writer (tokens)"},
 	{ruleNamespaces, "no client gets the response of another key, or of another caller (responses)"},
 	{ruleResources, "a created resource can be read unchanged at every node, until it is deleted (reads)"},
-	{ruleUnique, "no two resources have the same value in a unique field, such as email (resources)"},
+	{ruleUnique, "no new resource has another's value in a unique field, such as email. If the field was added late, searches and the list of duplicates cover the older resources too (resources, searches and duplicates)"},
 	{ruleDeleted, "a deleted resource stays deleted, and its unique value can be used again (requests after a delete)"},
 	{ruleHashes, "at the end, all nodes store the same data (nodes' checksums)"},
 	{rulePurchases, "a purchase that is sent under several keys is charged once, unless its client asks for a second one (runs)"},
@@ -439,8 +439,8 @@ func (j *judgement) checkNotLost(k *keyHistory) {
 	}
 	made := recordedAt(k, last.digest)
 	for _, c := range k.calls {
-		// A resource is left to checkResources. An ambiguous answer, overloaded and key-reused show no response.
-		readsBack := c.Final && c.Kind != history.Resource && !c.Ambiguous() && !c.Is("overloaded") && !c.Is("key-reused")
+		// A resource and an erased response are left to checkResources. An ambiguous answer, overloaded and key-reused show no response.
+		readsBack := c.Final && c.Kind != history.Resource && !c.Ambiguous() && !c.Is("overloaded") && !c.Is("key-reused") && !c.Is(erased)
 		if !readsBack || j.mayBeGone(k, made, ttl, c.End) {
 			continue
 		}

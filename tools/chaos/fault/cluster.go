@@ -64,9 +64,11 @@ type Cluster struct {
 // Node is one node with its host and disk, which are nil on loopback.
 type Node struct {
 	*node.Node
-	Host   *netns.Host
-	Disk   *disk.Disk
-	fronts []*front
+	Host *netns.Host
+	Disk *disk.Disk
+	// OwnFlags are flags that only this node gets. Set them before Cluster.Start.
+	OwnFlags []string
+	fronts   []*front
 	// replacements counts how often a fault has replaced the node by an empty one: n1 comes back as
 	// n1.1, then as n1.2. Only one fault at a time changes it.
 	replacements int
@@ -247,6 +249,7 @@ func (c *Cluster) Start(ctx context.Context, flags ...string) error {
 		case c.net != nil:
 			n.Flags = append(slices.Clip(flags), "--insecure")
 		}
+		n.Flags = slices.Concat(n.Flags, n.OwnFlags)
 		if c.names != nil {
 			n.Flags = append(n.Flags, "--http-names", nameOf(n.Host))
 		}

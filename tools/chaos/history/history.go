@@ -8,7 +8,9 @@
 package history
 
 import (
+	"fmt"
 	"strconv"
+	"strings"
 	"time"
 )
 
@@ -67,11 +69,17 @@ const (
 	Note Kind = "note"
 	// Cancel keeps the request of a key from running.
 	Cancel Kind = "cancel"
+	// These are about LateField (field.go). Search looks for the resource with a seat.
+	Search      Kind = "search"
+	AddField    Kind = "add-field"
+	RemoveField Kind = "remove-field"
+	Duplicates  Kind = "duplicates"
 )
 
 var kinds = map[Kind]bool{
 	Create: true, Claim: true, Renew: true, Complete: true, Release: true, Fail: true, Resolve: true,
 	Forget: true, Get: true, GetLocal: true, Resource: true, Delete: true, Gateway: true, Note: true, Cancel: true,
+	Search: true, AddField: true, RemoveField: true, Duplicates: true,
 }
 
 // The policies of a claim whose lease expires: it may run again, or it blocks the key.
@@ -104,8 +112,13 @@ type Call struct {
 	Force  bool   `json:"force,omitzero"`   // for forget: even if the key is claimed
 	Wait   Nano   `json:"wait_ns,omitzero"` // sent as "Prefer: wait"
 	Unique string `json:"unique,omitempty"` // value of the unique field, for create
-	// Resource is the id to read or to delete.
+	// Seats are the values of a create in LateField, or the one value of a search.
+	Seats []string `json:"seats,omitempty"`
+	// Flagged says that the node which responded has LateField in its --unique.
+	Flagged bool `json:"flagged,omitzero"`
+	// Resource is the id to read or to delete. With Erase, the delete also erases the response to its create.
 	Resource string `json:"resource,omitempty"`
+	Erase    bool   `json:"erase,omitzero"`
 	// Purchase names what is bought, perhaps under several keys. A call is refused if it repeats an
 	// earlier purchase. To buy a second time, the client sends it again with Allow set to the refusal's
 	// Answer.Operation.
@@ -143,8 +156,10 @@ type Answer struct {
 	Repeated bool `json:"repeated,omitzero"`
 	// Owner is the namespace and key for which the response was made, as its body says.
 	Owner string `json:"owner,omitempty"`
-	// Resource is the id of the created resource, or of the one that prevented it.
+	// Resource is the id of the created resource, of the one that prevented it, or of the one that a search found.
 	Resource string `json:"resource,omitempty"`
+	// Page is the list of duplicates.
+	Page *DuplicatePage `json:"page,omitempty"`
 	// Operation is the id of the earlier purchase that this request repeats.
 	Operation string `json:"operation,omitempty"`
 	// OtherData: the library returned a resource whose data is not what its caller sent.
@@ -307,6 +322,7 @@ func (c *Call) Line() string {
 	add("fence", strconv.FormatUint(c.Fence, 10))
 	add("sent", c.Sent)
 	add("resource", c.Resource)
+	add("seats", strings.Join(c.Seats, ","))
 	add("purchase", c.Purchase)
 	add("allow", c.Allow)
 	if c.Retry {
@@ -314,6 +330,12 @@ func (c *Call) Line() string {
 	}
 	if c.Force {
 		s += " force"
+	}
+	if c.Erase {
+		s += " erase"
+	}
+	if c.Flagged {
+		s += " flagged"
 	}
 	if c.Library {
 		s += " library"
@@ -331,6 +353,9 @@ func (c *Call) Line() string {
 	add("owner", a.Owner)
 	add("resource", a.Resource)
 	add("operation", a.Operation)
+	if a.Page != nil {
+		s += fmt.Sprintf(" complete=%t duplicates=%v", a.Page.Complete, a.Page.Duplicates)
+	}
 	if a.Replayed {
 		s += " replayed"
 	}

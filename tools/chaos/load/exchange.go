@@ -136,7 +136,12 @@ func answerOf(kind history.Kind, status int, header http.Header, body []byte) (*
 			a.Digest, a.Owner = resourceDigest(header, body), ownerIn(body)
 		}
 		return a, nil
-	case history.Renew, history.Release, history.Forget, history.Delete:
+	case history.Search, history.Duplicates:
+		if status != http.StatusOK {
+			return a, nil
+		}
+		return a, a.ReadPage(kind, body)
+	case history.Renew, history.Release, history.Forget, history.Delete, history.AddField, history.RemoveField:
 		return a, nil
 	}
 	if status/100 != 2 || len(body) == 0 {

@@ -50,6 +50,8 @@ type Config struct {
 	// CreateOnly leaves out the Key API's claims and the gateway: every key is one of POST /create.
 	// No worker then idles until a key expires: FollowKeys tests expiry.
 	CreateOnly bool
+	// LateField adds the clients of a unique field that is added and removed during the run (field.go).
+	LateField bool
 }
 
 func (c Config) withDefaults() Config {
@@ -99,6 +101,11 @@ func (l *Load) Calls() (made, answered uint64) { return l.callsMade.Load(), l.ca
 // Run works until ctx ends. It returns when every client has its last answer or has timed
 // out.
 func (l *Load) Run(ctx context.Context) {
+	var field sync.WaitGroup
+	defer field.Wait()
+	if l.cfg.LateField {
+		field.Go(func() { l.playLateField(ctx) })
+	}
 	concurrently(l.cfg.Scripts, func(worker int) {
 		chance := rand.New(rand.NewPCG(l.cfg.Seed, uint64(worker)+2))
 		for ctx.Err() == nil {

@@ -31,6 +31,9 @@ func (l *Load) ReadBack(ctx context.Context) {
 			}
 		}
 	})
+	if l.cfg.LateField {
+		l.readBackField(ctx)
+	}
 	for i, node := range l.cfg.Nodes { // each node must still accept a new key
 		s := l.newResourceScript(ctx, i)
 		s.callAt(node, final(s.create(s.data, "a", "")))

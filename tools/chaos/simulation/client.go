@@ -27,6 +27,7 @@ type answer struct {
 	body     []byte
 	problem  string // for an error, its type without "urn:onced:", such as "stale-fence"
 	replayed bool
+	flagged  bool // see process.flagged
 }
 
 // recorder is an http.ResponseWriter that keeps the answer.
@@ -145,7 +146,9 @@ func (w *world) send(h *host, r request) *answer {
 	if isClosed(proc.dead) || aborted { // the answer would not have left the node
 		return nil
 	}
-	return w.parseAnswer(rec)
+	a := w.parseAnswer(rec)
+	a.flagged = proc.flagged
+	return a
 }
 
 func (w *world) parseAnswer(rec *recorder) *answer {

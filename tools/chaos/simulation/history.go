@@ -126,7 +126,8 @@ func digest(body string) string {
 var historyKinds = map[string]history.Kind{
 	"create": history.Create, "claim": history.Claim, "renew": history.Renew, "complete": history.Complete,
 	"release": history.Release, "fail": history.Fail, "get": history.Get, "local": history.GetLocal, "note": history.Note, "cancel": history.Cancel,
-	"delete": history.Delete, "resource": history.Resource,
+	"delete": history.Delete, "erase": history.Delete, "resource": history.Resource,
+	"search": history.Search, "add-field": history.AddField, "remove-field": history.RemoveField, "duplicates": history.Duplicates,
 }
 
 // history converts c, and its answer if it has one. c.answer is the HTTP answer, and c.record its
@@ -136,7 +137,7 @@ func (c *call) history(id uint64) *history.Call {
 		ID: id, Client: c.client, Node: c.node, Kind: historyKinds[c.verb], Key: c.key, Fingerprint: c.variant, AttemptID: c.attempt,
 		Lease: history.Span(c.lease), TTL: history.Span(c.ttl), Fence: c.fence, Sent: digest(c.sent),
 		Begin: history.Span(c.begin), End: history.Span(c.end), Final: c.client == readBackClient, Purchase: c.purchase, Allow: c.allow,
-		Unique: c.unique, Resource: c.resource,
+		Unique: c.unique, Seats: c.seats, Resource: c.resource, Erase: c.verb == "erase",
 	}
 	switch c.verb {
 	case "claim":
@@ -151,7 +152,9 @@ func (c *call) history(id uint64) *history.Call {
 	out.Answer = &history.Answer{
 		Status: c.answer.status, Problem: c.answer.problem, Replayed: c.answer.replayed, Fence: c.record.Fence,
 		Attempt: c.record.Attempt, State: c.record.State, Repeated: c.record.Repeated, Operation: c.record.refusedFor(),
+		Resource: c.page.Resource, Page: c.page.Page,
 	}
+	out.Flagged = c.answer.flagged
 	if c.record.Response != nil {
 		out.Answer.Digest = digest(c.record.Response.Body)
 	}

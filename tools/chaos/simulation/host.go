@@ -24,11 +24,12 @@ type host struct {
 	name  string
 	id    string // of its node: the name, unless it has the id of a former node
 
-	// world.mu guards these. Only the operator changes them once the cluster runs.
+	// world.mu guards these. Only the operators change them once the cluster runs.
 	addr          string
 	peers         []cluster.Peer
 	join          string      // instead of peers: the address of a node of the cluster to join
 	outsider      bool        // its node waits to be added, was removed, or is lost
+	lateFlag      bool        // its --unique has history.LateField
 	revokedBefore []api.Token // the tokens that were revoked before its node was added
 
 	clock     wallClock
@@ -50,6 +51,7 @@ type process struct {
 	port    *port
 	node    *cluster.Node
 	handler http.Handler
+	flagged bool          // it was started with host.lateFlag
 	dead    chan struct{} // closed when it has died or was stopped
 	ended   chan struct{} // closed after dead, when all its goroutines have ended
 	applied chan struct{} // depth 1: its node has applied entries
@@ -139,8 +141,9 @@ func (h *host) startLoading(extra time.Duration) error {
 		NodeID: h.id, DataDir: h.name, RaftAddr: h.addr, HTTPAddr: h.name + ":80", Peers: h.peers, Join: h.join, AwaitBootstrap: w.setup.awaitsBootstrap,
 		SnapshotEntries: w.setup.snapshotEntries, SnapshotInterval: 300 * time.Millisecond, TrailingLogs: w.setup.trailingEntries,
 		RequestTimeout: cmp.Or(w.requestTimeout, requestTimeout), Profile: w.profile, Log: w.log, Clock: h.clock.now, Platform: platform{h.disk, proc},
-		Unique: []string{"email"},
+		Unique: h.uniqueFlags(), UniqueStep: w.fields.step,
 	}
+	proc.flagged = h.lateFlag
 	w.mu.Unlock()
 	node, err := cluster.Open(context.Background(), cfg)
 	if err != nil {
@@ -201,6 +204,7 @@ func (p *process) die(powerCut bool) (died bool, lost, broken int) {
 		died = true
 		h := p.host
 		h.world.noteApplied(p.node.Meta())
+		h.reachInBuild("crash-in-build")
 		h.mu.Lock()
 		var next *disk
 		next, lost = p.disk.afterCrash(powerCut)

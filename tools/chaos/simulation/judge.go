@@ -49,7 +49,7 @@ func (w *world) judge() {
 		case 'c': // POST /create
 			w.judgeCreates(key, slices.DeleteFunc(calls, func(c *call) bool { return c.verb != "create" }))
 			continue
-		case 'p': // a purchase or checkout, which package check judges
+		case 'p', 't': // a purchase, a checkout, or the late field tickets.seat, which package check judges
 			continue
 		}
 		// All other keys are those of the Key API.
@@ -62,8 +62,9 @@ func (w *world) judge() {
 
 // allowedProblems are the errors with which each verb may be answered.
 var allowedProblems = map[string]string{
-	"create":   "unavailable key-reused duplicate-resource",
-	"delete":   "unavailable conflict", // until the nodes have agreed on their feature level
+	"create":   "unavailable key-reused duplicate-resource response-not-kept",
+	"delete":   "unavailable conflict",           // until the nodes have agreed on their feature level
+	"erase":    "unavailable conflict not-found", // a conflict also while a node lags
 	"resource": "unavailable not-found",
 	"claim":    "unavailable key-reused in-progress outcome-unknown",
 	"cancel":   "unavailable in-progress outcome-unknown completed",
@@ -74,6 +75,11 @@ var allowedProblems = map[string]string{
 	"note":     "unavailable stale-fence",
 	"get":      "unavailable key-unknown",
 	"local":    "key-unknown",
+
+	"search":       "unavailable bad-request",
+	"add-field":    "unavailable conflict",
+	"remove-field": "unavailable conflict not-found",
+	"duplicates":   "unavailable conflict not-found",
 }
 
 // judgeStatus checks that every error is one of allowedProblems.

@@ -71,6 +71,7 @@ func (c *raftChecks) seen(m message) {
 		c.mu.Lock()
 		c.installs++
 		c.mu.Unlock()
+		c.world.named(m.from).reachInBuild("snapshot-in-build")
 		c.world.trace.add("%s sends %s a snapshot up to %d", m.from, m.to, r.LastLogIndex)
 	}
 }

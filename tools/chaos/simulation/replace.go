@@ -33,6 +33,9 @@ func (l *lane) replace(f *Fault, damage func(*Fault, *host) bool) {
 // loseDisk starts h on an empty disk. Its node must not become ready.
 func (l *lane) loseDisk(f *Fault, h *host) (replace bool) {
 	h.disk = newDisk(h.disk.dice)
+	l.mu.Lock()
+	l.passing[h.name] = true
+	l.mu.Unlock()
 	if err := h.start(); err != nil {
 		l.violate("%v", err)
 		return false

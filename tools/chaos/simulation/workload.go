@@ -3,6 +3,8 @@
 //   - k7: a key of the Key API is claimed, worked on, and read.
 //   - p7-…: a purchase is claimed under several keys, or a checkout is cancelled.
 //
+// field.go has further clients, for a unique field that is added late.
+//
 // A granted claim has a fence, its number, which every later write of its holder must name.
 
 package simulation
@@ -19,13 +21,14 @@ import (
 
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/tools/chaos/history"
 )
 
 // call is one call of a client, with its answer. Only the fields that its verb needs are set.
 type call struct {
 	client int
 	node   string
-	verb   string // create, delete, resource (a read of one), claim, cancel, renew, complete, release, fail, note, get, local
+	verb   string // a key of allowedProblems. "resource" reads one, and "erase" is an erasing delete
 	key    string
 
 	variant string // names the payload of a create; the fingerprint of a claim
@@ -37,13 +40,15 @@ type call struct {
 	sent    string // for complete: the body of the response to record
 	// purchase names what a claim buys. allow is the id of an earlier purchase that it may repeat.
 	purchase, allow string
-	unique          string // the unique value of a create
-	resource        string // the id to delete or read
+	unique          string   // the unique value of a create
+	seats           []string // the values of a create or a search in the late field
+	resource        string   // the id to delete or read
 
 	begin, end time.Duration
-	answer     *answer // nil if there was none
-	record     record  // if the Key API answered with 2xx
-	workEnd    string  // how its worker meant to end a granted claim: a verb or "nothing"; otherwise ""
+	answer     *answer        // nil if there was none
+	record     record         // if the Key API answered with 2xx
+	page       history.Answer // Resource and Page, if a call about the late field got 2xx
+	workEnd    string         // how its worker meant to end a granted claim: a verb or "nothing"; otherwise ""
 }
 
 func (c *call) ok() bool { return c.answer != nil && c.answer.status/100 == 2 }
@@ -67,6 +72,9 @@ func (c *call) String() string {
 	if c.fence != 0 {
 		s += fmt.Sprintf(" fence %d", c.fence)
 	}
+	if c.seats != nil {
+		s += fmt.Sprint(" ", c.seats)
+	}
 	if c.sent != "" {
 		s += " " + brief(c.sent)
 	}
@@ -84,8 +92,8 @@ func (c *call) String() string {
 	if c.record.Response != nil {
 		s += " " + brief(c.record.Response.Body)
 	}
-	if c.verb == "create" {
-		s += " " + string(c.answer.body)
+	if c.verb == "create" || c.key == history.LateField {
+		s += " " + strings.TrimSpace(string(c.answer.body))
 	}
 	return s
 }
@@ -121,6 +129,10 @@ func (w *world) startClients() (stop func()) {
 			}
 		})
 	}
+	for i := range bookers {
+		running.Go((&client{world: w, id: firstBooker + i, dice: newDice(w.o.Seed, 4000+uint64(i)), stop: ctx.Done()}).keepBooking)
+	}
+	running.Go((&client{world: w, id: firstBooker + bookers, dice: newDice(w.o.Seed, 5000), stop: ctx.Done()}).manageField)
 	if w.o.Shapes {
 		running.Go((&client{world: w, dice: newDice(w.o.Seed, 3000), stop: ctx.Done()}).keepRevoking)
 	}
@@ -143,7 +155,13 @@ func (c *client) doAt(h *host, call *call, r request) *call {
 	call.begin = c.sinceStart(time.Now())
 	call.answer = c.send(h, r)
 	call.end = c.sinceStart(time.Now())
-	if call.ok() && call.verb != "create" && call.verb != "resource" && len(call.answer.body) > 0 {
+	switch {
+	case !call.ok():
+	case call.key == history.LateField:
+		if err := call.page.ReadPage(historyKinds[call.verb], call.answer.body); err != nil {
+			c.violate("%v: %v", call, err)
+		}
+	case call.verb != "create" && call.verb != "resource" && len(call.answer.body) > 0:
 		call.record = c.parseRecord(call.answer)
 	}
 	c.trace.add("%v", call)
@@ -229,11 +247,21 @@ func (c *client) useResource(created *call) {
 	path := created.answer.header.Get("Location")
 	id := strings.TrimPrefix(path, "/resources/")
 	if c.id != readBackClient && c.dice.happens(0.15) {
-		c.do(&call{verb: "delete", key: created.key, resource: id}, request{method: http.MethodDelete, path: path})
+		c.delete(created)
 	}
 	if c.id == readBackClient || c.dice.happens(0.25) {
 		c.do(&call{verb: "resource", key: created.key, resource: id}, request{method: http.MethodGet, path: path})
 	}
+}
+
+// delete deletes the resource that a create has returned. A third of the deletes also erase the create's response.
+func (c *client) delete(created *call) *call {
+	path := created.answer.header.Get("Location")
+	deleted := &call{verb: "delete", key: created.key, resource: strings.TrimPrefix(path, "/resources/")}
+	if c.dice.happens(1.0 / 3) {
+		deleted.verb, path = "erase", path+"?erase=true"
+	}
+	return c.do(deleted, request{method: http.MethodDelete, path: path})
 }
 
 // keySettings returns the lease, retention and policy of a key. They are the same for all its
@@ -415,8 +443,8 @@ func (c *client) read(n int64) {
 	c.do(get, request{method: http.MethodGet, path: path})
 }
 
-// readBackClient is the id of the client of readBack. The others have 0 to clients-1.
-const readBackClient = clients
+// The clients of this file have the ids 0 to clients-1. Then come that of readBack, the writers, and those of field.go.
+const readBackClient, firstBooker = clients, clients + 2
 
 // readBack reads every key after all faults are healed, and repeats every create. What
 // was acknowledged must still be there.
@@ -429,6 +457,7 @@ func (w *world) readBack() {
 		}
 	}
 	reader := &client{world: w, id: readBackClient, dice: newDice(w.o.Seed, 2000), stop: make(chan struct{})}
+	reader.completeField()
 	for n := range last + 1 {
 		key := fmt.Sprintf("k%d", n)
 		_, ttl, _ := keySettings(n)

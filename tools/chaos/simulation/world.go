@@ -45,7 +45,8 @@ func Run(o Options) *Report { return newWorld(o).run() }
 
 func (w *world) run() *Report {
 	stopClients := func() {}
-	if w.startCluster() {
+	w.fields = drawFieldPlan(newDice(w.o.Seed, 3), w.setup.founders)
+	if w.startCluster() && w.awaitEmail() {
 		stopClients = w.startClients()
 		w.injectAll()
 		w.heal()
@@ -92,7 +93,7 @@ type Report struct {
 	// Tried counts the injected faults, and Effective those that had an effect, by kind.
 	Tried     int
 	Effective map[string]int
-	// Reached counts what else has happened in a run with Options.Shapes, such as the removal of a leader.
+	// Reached counts what else has happened in a run, such as the removal of a leader.
 	Reached map[string]int
 	Calls   int // of clients
 	Acked   int // calls answered with success
@@ -172,6 +173,7 @@ type world struct {
 
 	o          Options
 	setup      setup
+	fields     fieldPlan
 	start      time.Time
 	trace      *trace
 	log        *slog.Logger
@@ -194,7 +196,7 @@ type world struct {
 	excused      int // see Report.Excused
 	calls        []*call
 	applied      *fsm.Meta       // see committed
-	passing      map[string]bool // hosts whose nodes were added or removed during the run: they may refuse local reads
+	passing      map[string]bool // hosts whose nodes were added, removed or emptied during the run: they may refuse local reads
 	revoked      []api.Token     // tokens whose revocation was acknowledged
 	traps        []*trap
 	reached      map[string]int // see Report.Reached
@@ -332,10 +334,7 @@ func (w *world) report() *Report {
 	r := &Report{
 		Seed: w.o.Seed, Tried: len(w.faults), Effective: map[string]int{}, Calls: len(w.calls), Simulated: time.Since(w.start),
 		Terms: len(w.raftChecks.leaders), Installs: w.raftChecks.installs, Excused: w.excused, History: w.history(), Margin: w.margin(), Violations: w.violations,
-		Trace: hex.EncodeToString(w.trace.sum.Sum(nil)), Lines: w.trace.lines,
-	}
-	if w.o.Shapes {
-		r.Reached = w.reached
+		Trace: hex.EncodeToString(w.trace.sum.Sum(nil)), Lines: w.trace.lines, Reached: w.reached,
 	}
 	for _, f := range w.faults {
 		if f.effects.Load() > 0 {

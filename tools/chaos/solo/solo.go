@@ -56,7 +56,7 @@ func Run(ctx context.Context, cfg Config) (h *history.History, err error) {
 	clients := load.New(load.Config{
 		Nodes:   []load.Node{{ID: nodeID, API: n.api.url(), Gateway: n.gateway.url()}},
 		Dial:    new(net.Dialer).DialContext,
-		History: writer, Clock: clock, Seed: cfg.Seed, TTL: ttl, Pause: 10 * time.Millisecond,
+		History: writer, Clock: clock, Seed: cfg.Seed, TTL: ttl, Pause: 10 * time.Millisecond, LateField: true,
 	})
 	defer clients.Close()
 	loading, cancel := context.WithCancel(ctx)

@@ -60,6 +60,7 @@ type scenario struct {
 	relays      bool // see fault.Options
 	createOnly  bool // only POST /create and its resources, and no large bodies
 	testsExpiry bool // see history.Run
+	lateField   bool // see load.Config. Also, only one node has --unique email
 	keepKeys    int  // see load.Config
 	application bool // a client of the Go library works beside the test's own clients
 	// injectFaults runs while the clients work. An error makes the run inconclusive.
@@ -84,7 +85,7 @@ func (r *runCommand) Run(ctx context.Context, to streams) error {
 			return err
 		}
 	}
-	h, err := r.record(ctx, scenario{nodeFlags: fault.ShortLog, injectFaults: (*activeRun).injectFaults}, to.progress)
+	h, err := r.record(ctx, scenario{nodeFlags: fault.ShortLog, lateField: true, injectFaults: (*activeRun).injectFaults}, to.progress)
 	if err != nil {
 		return err
 	}
@@ -153,8 +154,13 @@ func (r *runCommand) runCluster(ctx context.Context, s scenario, logs string, pr
 	}
 	fmt.Fprintf(progress, "starting %d nodes%s, seed %d: %d kinds of faults, about %d min\n",
 		len(cluster.Nodes), where, r.Seed, len(kinds), r.minutes(len(kinds)))
-	flags := append([]string{"--config", config, "--upstream", "http://" + upstream.Addr().String(), "--ttl", r.TTL.String(), "--unique", "email"}, s.nodeFlags...)
+	flags := append([]string{"--config", config, "--upstream", "http://" + upstream.Addr().String(), "--ttl", r.TTL.String()}, s.nodeFlags...)
 	flags = append(flags, r.Flags...)
+	for i, node := range cluster.Nodes {
+		if !s.lateField || uint64(i) == r.Seed%uint64(len(cluster.Nodes)) {
+			node.OwnFlags = []string{"--unique", "email"}
+		}
+	}
 	if err := cluster.Start(ctx, flags...); err != nil {
 		return nil, err
 	}
@@ -229,7 +235,7 @@ func (r *activeRun) play(ctx context.Context, listener net.Listener, kinds []str
 	upstream := load.StartUpstream(listener, r.writer, r.clock)
 	r.load = load.New(load.Config{
 		Nodes: r.nodes(), Dial: r.cluster.DialContext, File: r.cluster.File, History: r.writer, Clock: r.clock, Seed: r.Seed, Scripts: r.Scripts, TTL: r.TTL,
-		CreateOnly: r.scenario.createOnly, KeepKeys: r.scenario.keepKeys,
+		CreateOnly: r.scenario.createOnly, KeepKeys: r.scenario.keepKeys, LateField: r.scenario.lateField,
 	})
 	defer r.load.Close()
 	loadEnded := r.underLoad(ctx, kinds)
