@@ -13,6 +13,7 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/cluster/status"
+	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/inprocess"
 	"github.com/onced/onced/internal/tests/virtual"
@@ -200,6 +201,36 @@ func TestWhileAFieldIsBuilt(t *testing.T) {
 		waiting.Go(func() { c.wants(1, "GET", "/resources?unique=tickets.seat&value=2", "", 200, later) })
 		c.wants(2, "DELETE", "/resources/"+obstacle, "", 204)
 		waiting.Wait()
+	})
+}
+
+// interruptedSearch is a node that runs meanwhile once, after a search has read the index.
+type interruptedSearch struct {
+	*cluster.Node
+	meanwhile func()
+}
+
+func (n interruptedSearch) Holders(namespace string, u *fsm.Unique) ([]string, error) {
+	defer n.meanwhile()
+	return n.Node.Holders(namespace, u)
+}
+
+func TestASearchFindsTheLastHolderWhileTheOthersAreDeleted(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		c := startLive(t)
+		var ids []string
+		for _, key := range []string{"a", "b", "c"} {
+			ids = append(ids, c.creates(0, key, `{"email":"ann"}`, 201))
+		}
+		slices.Sort(ids) // the order of the build
+		c.wants(0, "POST", "/v1/unique", `{"field":"email"}`, 202)
+		c.awaitState("email", "complete")
+		c.apis[1] = New(Config{Log: c.configs[1].Log, Cluster: interruptedSearch{c.nodes[1], sync.OnceFunc(func() {
+			c.wants(1, "DELETE", "/resources/"+ids[0], "", 204)
+			c.wants(1, "DELETE", "/resources/"+ids[1], "", 204)
+			c.wants(1, "GET", "/resources/"+ids[1], "", 404)
+		})}})
+		c.wants(1, "GET", "/resources?unique=email&value=ann", "", 200, ids[2])
 	})
 }
 
