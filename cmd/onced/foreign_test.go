@@ -46,6 +46,7 @@ var callsOfCommands = map[string][]string{
 	"resource create": {"k --data 1"}, "resource get": {"x"}, "resource find": {"email a"}, "resource list": {""},
 	"resource delete": {"x"}, "resource import": {"-"},
 	"token create": {"shop"}, "token rotate": {"shop"}, "token revoke": {"shop"}, "token list": {""},
+	"unique add": {"email", "email --no-wait"}, "unique remove": {"email", "email --no-wait"}, "unique duplicates": {"email"},
 }
 
 func TestNoCommandSucceedsUnlessANodeHasResponded(t *testing.T) {
