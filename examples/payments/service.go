@@ -31,7 +31,7 @@ import (
 // A question and an attempt that is still alive may both finish a charge. Only one of them moves the
 // row to done, and only that one books the charge, in the same transaction.
 //
-// On PostgreSQL, use the ledger instead of copying this file. docs/gateway/ledger-protocol.md has the rules.
+// On PostgreSQL, use the ledger instead of copying this file. docs/gateway/ledger.md has the rules.
 const serviceSchema = `
 	CREATE TABLE IF NOT EXISTS charges (
 		id        INTEGER PRIMARY KEY,

@@ -1,6 +1,6 @@
 // Package settlecheck tests a service against the ledger's protocol, for `onced settle check`.
 //
-// The check plays the gateway (see docs/gateway/ledger-protocol.md). It sends requests, which do work, and outcome
+// The check plays the gateway (see docs/gateway/ledger.md). It sends requests, which do work, and outcome
 // checks. Both carry an operation (the work's id) and a fencing token (the attempt's number).
 // Its messages take a payment as the example: a card is charged, and a row is stored (the booking).
 package settlecheck
