@@ -89,7 +89,7 @@ func everyEnd(t *testing.T, f Facts, visit func(Facts, Verdict)) {
 	}
 }
 
-// byTheTables is docs/gateway/responses.md, row by row. verified says whether the service must be asked.
+// byTheTables spells out "Error verification" in docs/gateway/responses.md. verified says whether the service must be asked.
 func byTheTables(f Facts) (_ Verdict, verified bool) {
 	mark := f.Header.Get(LedgerHeader)
 	counts := slices.Contains(countsWith[mark], f.Status) && (f.Status != 503 || f.Header.Get("Retry-After") != "")
