@@ -12,7 +12,7 @@ import (
 )
 
 // TestErrorsHaveTheFormOfTheProtocol is of errors that no agent causes. cmd/onced has the others,
-// with the settings of docs/gateway/agents.md.
+// with the settings of docs/gateway/routes.md.
 func TestErrorsHaveTheFormOfTheProtocol(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {

@@ -25,7 +25,7 @@ import (
 	"github.com/onced/onced/internal/tests/loopback"
 )
 
-// shop is a service for agents that buy. It is behind a gateway with the settings of docs/gateway/agents.md.
+// shop is a service for agents that buy. It is behind a gateway with the settings of docs/gateway/routes.md.
 type shop struct {
 	t        *testing.T
 	service  *httptest.Server
@@ -47,7 +47,7 @@ func startShop(t *testing.T, protocol string) *shop {
 	s := &shop{t: t, waits: make(chan struct{}, 100)}
 	s.service = httptest.NewServer(http.HandlerFunc(s.serve))
 	t.Cleanup(s.service.Close)
-	for _, block := range yamlOf(t, "../../docs/gateway/agents.md") {
+	for _, block := range yamlOf(t, "../../docs/gateway/routes.md") {
 		if strings.Contains(block, "preset: "+protocol+"\n") {
 			s.block = block
 		}

@@ -98,6 +98,26 @@ func yamlOf(t *testing.T, page string) (blocks []string) {
 	return blocks
 }
 
+func TestThePageOfRoutesShowsWhatIsInForce(t *testing.T) {
+	const page = "../../docs/gateway/routes.md"
+	file := writeFile(t, yamlOf(t, page)[0])
+	var out strings.Builder
+	if err := run(t.Context(), []string{"config", "gateway", "--config", file}, nil, &out, io.Discard); err != nil {
+		t.Fatal(err)
+	}
+	text, err := os.ReadFile(page)
+	shown := regexp.MustCompile("(?s)```text\n(.*?)```").FindSubmatch(text)
+	if shown == nil {
+		t.Fatalf("%s shows no output (%v)", page, err)
+	}
+	words := func(s string) string { return strings.Join(strings.Fields(s), " ") }
+	for line := range strings.Lines(strings.ReplaceAll(string(shown[1]), "gateway.yaml", file)) {
+		if !strings.Contains(words(out.String()), words(line)) {
+			t.Errorf("the output lacks %q:\n%s", line, &out)
+		}
+	}
+}
+
 // TestTheCommandsInSentencesExist parses commands within sentences, which may lack arguments.
 func TestTheCommandsInSentencesExist(t *testing.T) {
 	pages := markdown.Pages(t, "../../docs")

@@ -92,12 +92,6 @@ func TestTheGuideCanBePasted(t *testing.T) {
 	if err := execute(dir+"/onced", "config", "check", dir+"/complete.yaml"); err != nil {
 		t.Error(err)
 	}
-	if err := os.WriteFile(dir+"/forms.yaml", []byte(shown(t, "../../docs/gateway/forms.md", "yaml")[0]), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	if err := execute(dir+"/onced", "config", "check", dir+"/forms.yaml"); err != nil {
-		t.Errorf("docs/gateway/forms.md: %v", err)
-	}
 	// The guide counts the gateway's warnings itself. Of the node's, it explains duplicates and the crash.
 	explained := regexp.MustCompile(` (earlier_key|ran_on)=`)
 	for line := range strings.Lines(read(t, dir+"/node.log")) {

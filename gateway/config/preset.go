@@ -27,8 +27,11 @@ var presets = map[string]Settings{
 	// Senders repeat an event until it gets a 2xx, and may deliver one event to several endpoints.
 	// Stripe counts the deliveries that are left in pending_webhooks.
 	PresetWebhook: {Key: KeyRequired, Namespace: "path,query", OnLapse: "retry", Ignore: []string{"pending_webhooks"}, NotRecorded: slices.Concat(StatusClass(3), StatusClass(4))},
-	// docs/gateway/agents.md gives the reason for each value of these two.
+	// Both protocols scope a key to one agent and one endpoint. NotRecorded has the errors that come before
+	// any work, such as an invalid signature. ACP compares JSON by content, and UCP byte for byte.
 	ACP: {Errors: ACP, Key: KeyRequired, Canonical: new(true), Namespace: "authorization,path", NotRecorded: []int{401}},
+	// A UCP agent may sign its requests instead of sending Authorization, and a replay must carry the
+	// response's signature. After a 409 it buys again with a new key, so its retry waits. UCP recommends 48 hours.
 	UCP: {
 		Errors: UCP, Key: KeyRequired, Namespace: "header:UCP-Agent,method,path", Wait: 30 * time.Second, TTL: 48 * time.Hour,
 		NotRecorded: []int{400, 401, 403, 422, 424}, KeepHeaders: []string{"Content-Digest", "Signature", "Signature-Input"},
