@@ -21,6 +21,8 @@ type protocol string
 // They contradict each other. A UCP agent that gets 409 takes a new key, so it would buy twice if it got
 // ACP's 409 while its first try still runs. A request that may have run has the code of one in flight, for
 // the same reason. UCP defines no codes, so its agents get those of ACP.
+//
+// ACP's rfc.delegate_authentication.md has 409 for a reused key. It gets 422 too, as ACP agents retry after a 409.
 var agentErrors = map[string]struct {
 	acp, ucp int
 	code     string
