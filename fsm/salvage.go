@@ -69,7 +69,9 @@ func NewSalvage(into Store, readable iter.Seq2[Pair, error]) (*Salvage, error) {
 			resources++
 			name := splitName(p.Key)
 			for _, u := range x.Uniques { // their entries in tableUnique may be lost
-				t.setOwner(appendUniqueKey(nil, name.Namespace, u), name.Key)
+				if t.meta.GetFeatureLevel() < UniqueLevel || t.meta.UniqueField(u.Field).Enforced() { // and was not removed since
+					t.setOwner(appendUniqueKey(nil, name.Namespace, u), name.Key)
+				}
 			}
 		case *Done:
 			t.setDue(x.ExpiresAt, p.Key, nil)

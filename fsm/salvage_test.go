@@ -44,7 +44,7 @@ func (r *rig) wants(code Code, c *Command) {
 
 func withKeysToLose(t *testing.T) *rig {
 	r := newRig(t)
-	r.do(&Command{Kind: Kind_FEATURE_LEVEL, Level: FeatureLevel})
+	r.do(&Command{Kind: Kind_FEATURE_LEVEL, Level: DeleteLevel}) // with a list of unique fields, a salvage changes Meta (unique_test.go)
 	r.do(withToken(1, complete(r.do(claim("A", token(1), sameAs("order", 5000, true))).Record.Fence, "paid")))
 	r.do(claim("B", key("open"), block))
 	r.do(create("C", "id-1", key("made"), unique("email", "a@example.com")))
