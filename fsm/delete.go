@@ -1,6 +1,9 @@
 package fsm
 
-import "slices"
+import (
+	"bytes"
+	"slices"
+)
 
 // Keys expire, and resources do not: only DELETE_RESOURCE removes one. While the key lives, a retry of
 // the create must still get its response, whose body is stored with the resource. So that body moves to
@@ -35,6 +38,9 @@ func (t *transaction) deleteResource(c *Command) (*Outcome, error) {
 		if err := t.unindex(c.Namespace, u, c.ResourceId); err != nil {
 			return nil, err
 		}
+	}
+	for _, f := range t.meta.UniqueFields {
+		f.Stuck = f.Stuck && !bytes.Equal(f.Cursor, key)
 	}
 	t.batch.Delete(key)
 	t.meta.Resources--

@@ -285,11 +285,28 @@ func TestABuildWaitsAtAResourceWithTooManyValues(t *testing.T) {
 	if at, _ := r.Meta().UniqueField("a").StuckAt(); at != (Key{"ns", "r2"}) || r.Meta().UniqueField("a").State != UniqueState_BUILDING {
 		t.Fatalf("the field is %v", r.Meta().UniqueField("a"))
 	}
-	r.expect(r.prepared(deleteResource("r2"), ""), Code_OK)
+	for _, id := range []string{"r1", "r2"} {
+		if r.expect(r.prepared(deleteResource(id), "a=1"), Code_OK); r.Meta().UniqueField("a").Stuck != (id == "r1") {
+			t.Errorf("after the delete of %s, the field is %v", id, r.Meta().UniqueField("a"))
+		}
+	}
 	if r.finish("a", 10); r.Meta().UniqueField("a").State != UniqueState_COMPLETE_INDEX || r.Meta().UniqueField("a").Stuck {
 		t.Errorf("the field is %v", r.Meta().UniqueField("a"))
 	}
 	r.checkIndex("a")
+}
+
+func TestASalvageRestoresTheEntriesOfEnforcedFieldsOnly(t *testing.T) {
+	r := newRigAt(t, UniqueLevel)
+	r.apply(addUnique("add a", "a"), addUnique("add b", "b"))
+	r.stores("r1", "a=1 b=1")
+	r.do(removeUnique("remove", "b"))
+	r.finish("b", 10)
+	r.salvaged(inTables(tableUnique))
+	if got, f := r.stores("r2", "a=1"), r.Meta().UniqueField("a"); got != 409 || f.State != UniqueState_CHECKING {
+		t.Errorf("a duplicate gets %d, and the field is %v", got, f)
+	}
+	r.checkIndex("a", "b")
 }
 
 // The leader has chosen the range of each step. So the log has the same effect on the list of fields, whatever is lost.
