@@ -53,7 +53,7 @@ var (
 	Cancelled       = &Problem{Slug: "cancelled", Title: "The request was cancelled", Status: http.StatusConflict}
 	SameRequest     = &Problem{Slug: "same-request", Title: "The same purchase was made under another key", Status: http.StatusConflict}
 	ResponseNotKept = &Problem{Slug: "response-not-kept", Title: "The response was not kept", Status: http.StatusGone,
-		Detail: "the request ran once; its response was too large to store, was streamed, or was erased by an operator"}
+		Detail: "the request ran once; its response was too large to store, was streamed, or was erased"}
 	Unavailable = &Problem{Slug: "unavailable", Title: "The cluster is not available", Status: http.StatusServiceUnavailable, Retryable: true, RetryAfter: 1,
 		Detail: "a quorum of the nodes did not respond in time: send the same request again, with the same key"}
 	BadRequest = &Problem{Slug: "bad-request", Title: "Bad request", Status: http.StatusBadRequest,
