@@ -58,7 +58,7 @@ func (s *server) checkNewField(name string, force bool, fields int) error {
 	case fields >= MaxUniqueFields:
 		return wire.Conflict.With(fmt.Sprintf("the cluster has %d unique fields, and allows %d: remove one first", fields, MaxUniqueFields))
 	}
-	why := wire.UniqueMistake(name)
+	why := newFieldMistake(name)
 	if why == "" || force {
 		return nil
 	}
@@ -66,6 +66,17 @@ func (s *server) checkNewField(name string, force bool, fields int) error {
 		return err
 	}
 	return wrongValue("field", name, why+`. If a member really has this name, add it with --force, or "force":true`)
+}
+
+// newFieldMistake is wire.UniqueMistake for a single name. Unlike those of --unique, it was not split at commas, nor trimmed.
+func newFieldMistake(name string) string {
+	switch {
+	case wire.IsSeveralNames(name):
+		return "it is read as a single name: add each field on its own"
+	case strings.TrimSpace(name) != name:
+		return "the name begins or ends with a space: leave that out"
+	}
+	return wire.UniqueMistake(name)
 }
 
 // removeUnique serves DELETE /v1/unique/{field}. The field is no longer enforced, and its entries go in the background.

@@ -283,12 +283,15 @@ func TestADoubtfulFieldNeedsForce(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		c := startLive(t)
 		for body, advice := range map[string]string{
-			`{}`: "send the path", `{"field":"a\nb","force":true}`: "control characters", `{"field":"user[email]"}`: "write user.email", `{"field":"email phone"}`: "email,phone",
+			`{}`: "send the path", `{"field":"a\nb","force":true}`: "control characters", `{"field":"user[email]"}`: "write user.email",
+			`{"field":"email phone"}`: "each field on its own", `{"field":"email,phone"}`: "each field on its own", `{"field":"email "}`: "ends with a space",
 		} {
 			c.wants(0, "POST", "/v1/unique", body, 400, advice)
 		}
 		c.wants(0, "POST", "/v1/unique", `{"field":"user[email]","force":true}`, 202, `"state":"complete"`)
 		c.wants(1, "POST", "/v1/unique", `{"field":"user[email]"}`, 202)
+		c.wants(1, "POST", "/v1/unique", `{"field":"Order ID"}`, 202)
+		c.wants(1, "POST", "/v1/unique", `{"field":"last,first","force":true}`, 202)
 		c.creates(2, "a", `{"user[email]":1}`, 201)
 		c.creates(2, "b", `{"user[email]":1}`, 409)
 		c.wants(0, "GET", "/v1/unique/user%5Bemail%5D/duplicates", "", 200, `"duplicates":[]`)
