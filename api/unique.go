@@ -106,6 +106,15 @@ func knownFields(fields cluster.UniqueFields) string {
 	return "the cluster has none. Add one with `onced unique add FIELD`"
 }
 
+// hold lets a request wait for the build of a field, and returns cluster.ErrIndexing if that takes too long.
+func (s *server) hold(x *exchange, field string) error {
+	err := s.cluster.AwaitUnique(x.context(), field)
+	if err != nil {
+		wire.MarkHeld(x.ResponseWriter)
+	}
+	return err
+}
+
 // listDuplicates serves GET /v1/unique/{field}/duplicates: the resources from before the field was unique that
 // share a value with another. The list is final only once the field is complete, so the page has the field's state.
 func (s *server) listDuplicates(x *exchange) error {

@@ -39,6 +39,14 @@ func MarkUnsent(w http.ResponseWriter) {
 	}
 }
 
+// MarkHeld says that the 503 which w is about to get ends the wait for a unique field. The node is healthy, so a
+// load balancer must not avoid it.
+func MarkHeld(w http.ResponseWriter) {
+	if fw, ok := w.(*failoverWriter); ok {
+		fw.held = true
+	}
+}
+
 // failoverWriter writes the response to a request with rules.FailoverHeader.
 type failoverWriter struct {
 	http.ResponseWriter
@@ -46,6 +54,7 @@ type failoverWriter struct {
 	failover cluster.Failover // the cluster finds it in the context, and notes there if it gave up
 	cutOff   func() bool
 	unsent   bool // see MarkUnsent
+	held     bool // see MarkHeld
 	bodiless bool // see rules.FailoverNginxNodes
 }
 
@@ -64,7 +73,7 @@ func (w *failoverWriter) WriteHeader(status int) {
 	switch {
 	case w.unsent && w.mode == rules.FailoverClose:
 		panic(http.ErrAbortHandler)
-	case w.mode == rules.FailoverNginxNodes && status == http.StatusServiceUnavailable && asksForAPause(w.Header()):
+	case w.mode == rules.FailoverNginxNodes && status == http.StatusServiceUnavailable && (w.held || asksForAPause(w.Header())):
 		status, w.bodiless = rules.StatusOverloaded, true
 		w.Header().Set("Content-Length", "0")
 	case retry == 0:

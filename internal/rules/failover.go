@@ -22,6 +22,7 @@ const (
 	// FailoverNginxNodes is like FailoverDefault, for nginx in front of nodes. nginx repeats every 503 at the other
 	// nodes, and avoids the node that sent it. So an overloaded node refuses a new key with StatusOverloaded instead,
 	// of which nginx makes a 503 again. It has no body, or nginx would close the connection after each refusal.
+	// A call that was held for a unique field gets the same status. Only that one has Retry-After: 1.
 	FailoverNginxNodes = "529"
 	StatusOverloaded   = 529
 

@@ -4,11 +4,14 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"regexp"
+	"strconv"
 	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
 
+	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/wire"
@@ -102,6 +105,27 @@ func TestNginxKeepsAnOverloadedNodeAndItsConnection(t *testing.T) {
 	if n := overloaded.requests.Load(); n != 4 || connections != 1 {
 		t.Errorf("the overloaded node got %d of 12 calls, over %d connections", n, connections)
 	}
+}
+
+// A resource with too many values keeps the field in the state building.
+func TestALoadBalancerPassesOnAHeldRequestWithoutLeavingItsNode(t *testing.T) {
+	eachNodeBalancer(t, func(t *testing.T, balance nodeBalancer) {
+		node := plainClient{addr: startProcesses(t, 1).nodes[0].HTTP}
+		var numbers []string
+		for n := range fsm.MaxIndexedValues + 1 {
+			numbers = append(numbers, strconv.Itoa(n))
+		}
+		node.expect(t, 201, "POST /create", `{"idempotencyKey":"k","data":{"n":[`+strings.Join(numbers, ",")+`]}}`)
+		node.expect(t, 202, "POST /v1/unique", `{"field":"n.*"}`)
+		c := plainClient{addr: balance(t, []string{node.addr, node.addr, node.addr}, "")}
+		if text := c.expect(t, 503, "GET /resources?unique=n.*&value=1", ""); !strings.Contains(text, "covers 0 of 1 resources") {
+			t.Errorf("the response lacks the build's progress: %s", text)
+		}
+		tries := regexp.MustCompile(`route="/resources",status="503"} (\d+)`).FindStringSubmatch(node.expect(t, 200, "GET /metrics", ""))
+		if tries == nil || tries[1] != "1" && tries[1] != "2" { // nginx sends it once more, for the node's own explanation
+			t.Errorf("the node has counted %q, want one or two tries", tries)
+		}
+	})
 }
 
 func TestNginxLeavesAnUnavailableNode(t *testing.T) {
