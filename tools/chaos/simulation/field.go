@@ -72,7 +72,7 @@ func (c *client) manageField() {
 		})
 	}
 	for c.pause(0, 3*time.Second); !isClosed(c.stop); c.pause(0, 3*time.Second) {
-		if c.dice.happens(0.4) && c.levelReached() {
+		if c.dice.happens(0.5) && c.levelReached() {
 			c.setLateFlags(0.6) // a node reads its flags when a fault restarts it
 			c.reach("field-flagged")
 		} else {
@@ -146,9 +146,9 @@ func (c *client) search(seat string) *call {
 
 const (
 	bookers = 2
-	// Each booker keeps up to keptBookings resources, with two seats on average. So about half of the seats are taken.
+	// Each booker keeps up to keptBookings resources, with two seats on average. So most seats are taken.
 	keptBookings = 15
-	seats        = 100
+	seats        = 60
 )
 
 func seatName(n int) string { return fmt.Sprintf("s%d", n) }
@@ -158,11 +158,17 @@ func (c *client) keepBooking() {
 	var booked []*call
 	for n := 0; !isClosed(c.stop); n++ {
 		switch {
-		case c.dice.happens(0.3):
+		case c.dice.happens(0.1):
 			c.search(seatName(c.dice.below(seats)))
+		case c.dice.happens(0.2) && len(booked) > 0:
+			c.search(booked[c.dice.below(len(booked))].seats[0])
 		case c.dice.below(keptBookings) < len(booked)-keptBookings/2:
 			i := c.dice.below(len(booked))
-			if deleted := c.delete(booked[i]); deleted.ok() || deleted.is("not-found") {
+			deleted := c.delete(booked[i])
+			for _, seat := range booked[i].seats { // a duplicate may have taken its place
+				c.search(seat)
+			}
+			if deleted.decided() {
 				booked = slices.Delete(booked, i, i+1)
 			}
 		default:
