@@ -25,7 +25,7 @@ import (
 
 // This file runs one scenario of property_test.go. It has three phases: both gateways have the first
 // configuration, one has the second, and both have it. Each order begins in some phase, and takes a
-// step or two in every later one. Its customer follows the client rules of docs/gateway/guide.md. Now and then
+// step or two in every later one. Its customer follows the client rules of docs/retries.md. Now and then
 // a gateway is restarted, and knows nothing of earlier requests.
 
 // order is a purchase in one tab of its customer's browser.

@@ -116,7 +116,7 @@ type scenario struct {
 	byGuide bool // both configurations are the guide's
 }
 
-// guideSettings are those of the route in docs/gateway/guide.md, after its last step.
+// guideSettings are those of the route in examples/ledger/README.md, after its last step.
 var guideSettings = Settings{Preset: config.PresetPayment, CallerURL: "/me", CallerID: []string{"id"}, Settle: "/charges/outcome", Same: []string{"order", "amount"}}
 
 func pick[T any](r *rand.Rand, from ...T) T { return from[r.IntN(len(from))] }

@@ -67,7 +67,7 @@ func exampleConfigurations(t *testing.T) map[string][]string {
 // the retry of a client whose token was renewed finds its request.
 func TestEveryExampleConfigurationIsSafe(t *testing.T) {
 	all := exampleConfigurations(t)
-	for _, file := range []string{"docs/kubernetes.md", "docs/gateway/guide.md", "docs/gateway/routes.md", "deploy/helm/onced/values.yaml", "examples/payments/gateway.yaml"} {
+	for _, file := range []string{"docs/kubernetes.md", "docs/gateway/README.md", "examples/ledger/README.md", "docs/gateway/routes.md", "deploy/helm/onced/values.yaml", "examples/payments/gateway.yaml"} {
 		if all["../../"+file] == nil {
 			t.Errorf("no configuration was found in %s", file)
 		}

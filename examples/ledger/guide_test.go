@@ -24,7 +24,7 @@ import (
 	"github.com/onced/onced/internal/tests/process"
 )
 
-const guide = "../../docs/gateway/guide.md"
+const guide = "README.md"
 
 // TestTheGuideCanBePasted runs the guide's commands in one shell. Each block must print what the
 // guide shows below it, and together they must write the file with which the guide ends.

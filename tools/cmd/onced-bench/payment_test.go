@@ -56,7 +56,7 @@ func TestAPaymentsResponseMustBeWhole(t *testing.T) {
 }
 
 func TestTheRouteIsThatOfTheGuide(t *testing.T) {
-	guide, err := os.ReadFile("../../../docs/gateway/guide.md")
+	guide, err := os.ReadFile("../../../examples/ledger/README.md")
 	if err != nil {
 		t.Fatal(err)
 	}
