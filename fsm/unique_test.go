@@ -227,6 +227,21 @@ func TestACommandForOtherUniqueFieldsIsOutdatedUnlessItIsARetry(t *testing.T) {
 	}
 }
 
+func TestALateCopyOfAStepDoesNotSetTheBuildBack(t *testing.T) {
+	r := newRigAt(t, UniqueLevel)
+	for i := range 4 {
+		r.stores(fmt.Sprint("r", i), fmt.Sprint("a=", i))
+	}
+	r.do(addUnique("add", "a"))
+	first := r.nextStep("a", 1)
+	r.expect(first, Code_OK)
+	r.expect(r.nextStep("a", 1), Code_OK)
+	r.expect(first, Code_OUTDATED)
+	if steps, visited := r.finish("a", 1), r.Meta().UniqueField("a").Visited; steps != 2 || visited != 4 {
+		t.Errorf("the rest took %d steps, and the build has visited %d resources", steps, visited)
+	}
+}
+
 func TestALateCopyNeitherAddsNorRemovesAFieldAgain(t *testing.T) {
 	r := newRigAt(t, UniqueLevel)
 	r.expect(removeUnique("early", "a"), Code_NOT_FOUND)
