@@ -121,7 +121,7 @@ func TestATokenIsRefusedWithWhatIsWrong(t *testing.T) {
 		`{"name":"a","role":"admin"}`:         "client, operator, monitor or gateway",
 		`{"name":"a","namespace":""}`:         "1 to 255",
 		`{"name":"a","expires":"10 days"}`:    "duration",
-		`{"name":"a","expires":"1ms"}`:        "1m0s",
+		`{"name":"a","expires":"1ms"}`:        "from 1m to 3650d",
 		`{"name":"a","ttl":"1h"}`:             "expires",
 		`{"name":"` + strings.Repeat("a", 65): "",
 	} {
