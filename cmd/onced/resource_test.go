@@ -114,6 +114,18 @@ func TestADeleteCanErase(t *testing.T) {
 	r.fails("delete --erase "+id+" --namespace shop", "onced key erase")
 }
 
+func TestAnImportDoesNotAdviseStoringErasedDataAgain(t *testing.T) {
+	r := newResourceRig(t)
+	var imported struct{ ID string }
+	if err := json.Unmarshal([]byte(r.succeeds("import -", "1 created")), &imported); err != nil {
+		t.Fatal(err)
+	}
+	r.succeeds("delete --erase "+imported.ID, "")
+	if stdout, _, err := r.run("import -"); err == nil || !strings.Contains(stdout, "has since been erased") || strings.Contains(stdout, "--key-prefix") {
+		t.Errorf("stdout %q, error %v", stdout, err)
+	}
+}
+
 func TestAReplayedConflictIsMarked(t *testing.T) {
 	r := newResourceRig(t)
 	r.succeeds("create first --data @-", "")
