@@ -65,7 +65,7 @@ func (s *server) checkNewField(name string, force bool, fields int) error {
 	if used, err := s.cluster.HasEntries(name); used || err != nil {
 		return err
 	}
-	return wrongValue("field", name, why+`. If a member really has this name, add it with --force, or "force":true`)
+	return wrongValue("field", name, why+`. If your data really has this name, add it with --force, or "force":true`)
 }
 
 // newFieldMistake is wire.UniqueMistake for a single name. Unlike those of --unique, it was not split at commas, nor trimmed.
@@ -95,7 +95,7 @@ func (s *server) removeUnique(x *exchange) error {
 }
 
 func (s *server) unknownField(name string) error {
-	return wire.NotFound.With(fmt.Sprintf("%.100q is no unique field: %s", name, knownFields(s.cluster.UniqueFields())))
+	return wire.NotFound.With(fmt.Sprintf("%.100q is not a unique field: %s", name, knownFields(s.cluster.UniqueFields())))
 }
 
 // knownFields is the advice for a request with an unknown field.
@@ -103,7 +103,7 @@ func knownFields(fields cluster.UniqueFields) string {
 	if names := fields.Names(); len(names) > 0 {
 		return "use one of the unique fields: " + strings.Join(names, ", ")
 	}
-	return "the cluster has none. Add one with `onced unique add FIELD`"
+	return "the cluster has no unique field. Add one with `onced unique add FIELD`"
 }
 
 // hold lets a request wait for the build of a field, and returns cluster.ErrIndexing if that takes too long.

@@ -31,7 +31,7 @@ func (c *serveCmd) doubtfulUnique() map[string]error {
 	doubtful := map[string]error{}
 	for _, name := range c.Unique {
 		if why := wire.UniqueMistake(name); why != "" {
-			doubtful[name] = fmt.Errorf("--unique %q: %s. If a member really has this name, start without it, and add it with `onced unique add --force`", name, why)
+			doubtful[name] = fmt.Errorf("--unique %q: %s. If your data really has this name, start without it, and add it with `onced unique add --force`", name, why)
 		}
 	}
 	return doubtful
