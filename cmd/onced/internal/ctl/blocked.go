@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/api"
+	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/cmd/onced/internal/console"
 )
 
@@ -135,7 +136,7 @@ func (c *keyResolveManyCmd) choose(s *console.Session, now time.Time) (keys []ap
 		}
 		old := now.Sub(k.CreatedAt.Time())
 		if old < c.OlderThan && c.Only != "" { // without --only, leaving out young keys is what was asked for
-			fmt.Fprintf(s.Stderr, "Warning: skipping %s because it is only %s old, so its request may still be running: look it up again later.\n", k.Hash, age(old))
+			fmt.Fprintf(s.Stderr, "Warning: skipping %s because it is only %s old, so its request may still be running: look it up again later.\n", k.Hash, status.Age(old))
 		}
 		return old < c.OlderThan
 	})
@@ -182,7 +183,7 @@ func printBlocked(w io.Writer, keys []api.Record, now time.Time) error {
 	table := console.NewTable(&rows, "HASH\tAGE\tATTEMPT\tNODE\tROUTE\tREQUEST")
 	for _, k := range keys {
 		request := strings.TrimSpace(k.Method + " " + k.Path)
-		fmt.Fprintf(table, "%s\t%s\t%d\t%s\t%s\t%s\n", k.Hash, age(now.Sub(k.CreatedAt.Time())), k.Attempt,
+		fmt.Fprintf(table, "%s\t%s\t%d\t%s\t%s\t%s\n", k.Hash, status.Age(now.Sub(k.CreatedAt.Time())), k.Attempt,
 			shorten(cmp.Or(console.Cell(k.Node), "-"), 12), shorten(cmp.Or(console.Cell(k.Route), "-"), 24), shorten(cmp.Or(console.Cell(request), "-"), 32))
 	}
 	if err := table.Flush(); err != nil {
@@ -194,19 +195,6 @@ func printBlocked(w io.Writer, keys []api.Record, now time.Time) error {
 	}
 	_, err := io.WriteString(w, strings.Join(lines, ""))
 	return err
-}
-
-// age returns a duration in the largest unit of which it has at least two: 90m, or 3h.
-func age(d time.Duration) string {
-	switch {
-	case d >= 48*time.Hour:
-		return fmt.Sprintf("%dd", d/(24*time.Hour))
-	case d >= 2*time.Hour:
-		return fmt.Sprintf("%dh", d/time.Hour)
-	case d >= 2*time.Minute:
-		return fmt.Sprintf("%dm", d/time.Minute)
-	}
-	return fmt.Sprintf("%ds", max(0, d/time.Second))
 }
 
 // shorten cuts s to limit characters. It cuts out the middle, since paths differ at their ends.

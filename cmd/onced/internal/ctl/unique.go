@@ -123,7 +123,7 @@ func (c *uniqueAddCmd) Run(s *console.Session) error {
 	if warning := duplicatesWarning(field); warning != "" {
 		fmt.Fprintf(s.Stderr, "Warning: %s.\n", warning)
 	}
-	return s.Printf("The unique field %q is complete, and covers %s.\n", c.Field, counted(field.Indexed, "resource"))
+	return s.Printf("The unique field %q is complete, and covers %s.\n", c.Field, status.Counted(field.Indexed, "resource"))
 }
 
 // isComplete reports whether the build has ended, or why it does not continue.
@@ -158,7 +158,7 @@ func duplicatesWarning(f status.UniqueField) string {
 	if f.Duplicates == 0 {
 		return ""
 	}
-	return fmt.Sprintf("the unique field %q has %s from before it was enforced: list them with `onced unique duplicates`, and delete those that you do not need", f.Field, counted(f.Duplicates, "duplicate"))
+	return fmt.Sprintf("the unique field %q has %s from before it was enforced: list them with `onced unique duplicates`, and delete those that you do not need", f.Field, status.Counted(f.Duplicates, "duplicate"))
 }
 
 type uniqueRemoveCmd struct {
@@ -185,7 +185,7 @@ func (c *uniqueDuplicatesCmd) Run(s *console.Session) error {
 	for printed := 0; ; {
 		var page api.DuplicatePage
 		if err := c.ask(s, http.MethodGet, c.path()+"/duplicates", query, nil, &page); err != nil && printed > 0 {
-			return fmt.Errorf("the list is incomplete after %s: %w", counted(int64(printed), "duplicate"), err)
+			return fmt.Errorf("the list is incomplete after %s: %w", status.Counted(int64(printed), "duplicate"), err)
 		} else if err != nil {
 			return err
 		}
