@@ -8,7 +8,7 @@ import "fmt"
 // UpgradeStep says how to upgrade a cluster that has a node which is TooOld.
 const UpgradeStep = "a rolling upgrade starts at 0.18.0: stop all nodes and start them all with the new release, or first upgrade each node to 0.18.0"
 
-// TooOld reports whether version is that of a release before 0.18.0. api/ui/headline.js has the same rule.
+// TooOld reports whether version is that of a release before 0.18.0.
 func TooOld(version string) bool {
 	var minor int
 	_, err := fmt.Sscanf(version, "0.%d.", &minor)

@@ -1,4 +1,4 @@
-// Package status has the documents in which a node reports on the cluster. It needs no running node.
+// Package status has the documents in which a node reports on the cluster, and their findings. It needs no running node.
 package status
 
 import "time"
@@ -26,8 +26,9 @@ type Cluster struct {
 	Unique []UniqueField `json:"unique"`
 	// EndingTokens warn of API tokens: a caller still uses a secret that will soon expire (endingSecrets).
 	EndingTokens []EndingToken `json:"ending_tokens,omitempty"`
-	// Settings are those of the responding node. Package api adds them.
+	// Settings are those of the responding node. Package api adds them, and the Findings.
 	Settings *KeySettings `json:"settings,omitempty"`
+	Findings []Finding    `json:"findings"`
 }
 
 // KeySettings are a node's --ttl, and the unique fields that it enforces.
@@ -88,6 +89,8 @@ type Records struct {
 	Unknown   int64 `json:"unknown"`
 	Resources int64 `json:"resources"`
 }
+
+func (r Records) Keys() int64 { return r.Claimed + r.Completed + r.Unknown }
 
 // Stamp is a time in Unix milliseconds. In JSON it is a string such as "2026-03-01T10:00:00.000Z".
 type Stamp int64

@@ -22,7 +22,10 @@ func TestStatusIsATable(t *testing.T) {
 		{"id":"n3","raft_addr":"10.0.0.3:7001","http_addr":"","voter":true,"healthy":true,"applied_index":0},
 		{"id":"n5","raft_addr":"10.0.0.5:7001","http_addr":":8001","voter":true,"healthy":false,"applied_index":0},
 		{"id":"n4","raft_addr":"node-4:7001","http_addr":"0.0.0.0:8004","voter":false,"healthy":false,"applied_index":9,"reason":"this node is stopping"}]}`)
-	out, err := s.onced(t, "", "status")
+	out, said, err := operate(t, nil, "status", "--addr", s.addr())
+	if !strings.HasPrefix(said, "Warning: 2 keys are blocked. ") {
+		t.Errorf("stderr: %q", said)
+	}
 	want := `NODE  ROLE         TERM  APPLIED  HEALTHY  HTTP            RELEASE  DISK FREE  CLOCK    BLOCKED
 n1    follower     3     120      yes      127.0.0.1:8001  9.9.9    41.5GiB    -0.003s  2
 n2    leader       3     121      yes      10.0.0.2:8001   unknown  unknown    unknown  unknown
@@ -34,7 +37,7 @@ n4 is not ready: this node is stopping
 	if err == nil || out != want {
 		t.Errorf("%v, got\n%s\nwant\n%s", err, out, want)
 	}
-	out, err = s.onced(t, "", "status", "--json")
+	out, _, err = operate(t, nil, "status", "--json", "--addr", s.addr())
 	if err == nil || !strings.Contains(out, `"cluster_id": "c"`) {
 		t.Errorf("--json: %v, %s", err, out)
 	}
@@ -43,10 +46,10 @@ n4 is not ready: this node is stopping
 func TestStatusFailsUnlessTheClusterIsWhole(t *testing.T) {
 	for name, tc := range map[string]struct{ answer, want string }{
 		"whole":          {`{"leader":"n1","nodes":[{"id":"n1","healthy":true},{"id":"n2","healthy":true}]}`, ""},
-		"no leader":      {`{"node":"n3","leader":"","nodes":[{"id":"n1","healthy":true},{"id":"n2"}]}`, "n3 has no leader: check that a quorum of nodes is running"},
-		"a node missing": {`{"leader":"n1","nodes":[{"id":"n1","healthy":true},{"id":"n2"},{"id":"n3"}]}`, "missing or not ready: n2, n3: see the last lines of its log, and \"A node is down\" in docs/runbook.md"},
-		"too old a node": {`{"leader":"n1","nodes":[{"id":"n1","healthy":true,"version":"0.18.0"},{"id":"n2","healthy":true,"version":"0.17.0"}]}`, "the release of n2 is too old, as " + status.UpgradeStep},
-		"not formed":     {`{"leader":"","nodes":[]}`, "the cluster has not formed yet"},
+		"no leader":      {`{"node":"n3","leader":"","nodes":[{"id":"n1","healthy":true},{"id":"n2"}]}`, "n3 has no leader. Check that a quorum of nodes is running."},
+		"a node missing": {`{"leader":"n1","nodes":[{"id":"n1","healthy":true},{"id":"n2"},{"id":"n3"}]}`, "n2, n3 are down. The cluster loses quorum if another node fails. See the last lines of the node's log, and \"A node is down\" in docs/runbook.md."},
+		"too old a node": {`{"leader":"n1","nodes":[{"id":"n1","healthy":true,"version":"0.18.0"},{"id":"n2","healthy":true,"version":"0.17.0"}]}`, "The release of n2 is too old. It cannot run beside this release, as " + status.UpgradeStep + "."},
+		"not formed":     {`{"leader":"","nodes":[]}`, "The cluster has not formed yet. " + status.QuorumFindings(status.Cluster{})[0].Advice},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newStandIn(t, 200, tc.answer)
@@ -61,14 +64,15 @@ func TestStatusFailsUnlessTheClusterIsWhole(t *testing.T) {
 }
 
 func TestStatusNamesGatewaysWhoseSettingsDiffer(t *testing.T) {
+	const compare = ". Unless a rollout is in progress, compare them with `onced config gateway`."
 	const of = `{"name":"%s","service":"%s","settings_digest":"%s"}`
 	same := fmt.Sprintf(of, "n1", "payments", "aa") + "," + fmt.Sprintf(of, "n2", "payments", "aa") + "," + fmt.Sprintf(of, "web-1:9001", "orders", "bb")
 	for name, tc := range map[string]struct{ gateways, want string }{
 		"the same":         {same, ""},
-		"of one service":   {same + "," + fmt.Sprintf(of, "web-2:9001", "payments", "cc"), "gateways of the same service have different configurations, so a retry may run again: n1 (aa), n2 (aa), web-2:9001 (cc)"},
-		"with an old file": {same + `,{"name":"web-3:9001","service":"","settings_digest":"dd","missing_authority":"onced cluster AB"}`, "the gateway web-3:9001 does not trust the CA \"onced cluster AB\", and will lose its connection to the cluster: replace its --tls file with the current output of `onced cert ca`"},
-		"of one upstream":  {same + `,{"name":"a","service":"pay","settings_digest":"aa","upstream_digest":"1"},{"name":"b","service":"payments","settings_digest":"aa","upstream_digest":"1"}`, "gateways with the same --upstream differ in --service, so a retry may run again: a (pay), b (payments)"},
-		"without service":  {same + "," + fmt.Sprintf(of, "a", "", "cc") + "," + fmt.Sprintf(of, "b", "", "dd"), "gateways of the same service have different configurations, so a retry may run again: a (cc), b (dd)"},
+		"of one service":   {same + "," + fmt.Sprintf(of, "web-2:9001", "payments", "cc"), "Gateways of the same service have different configurations. A retry may run again at another of these: n1 (aa), n2 (aa), web-2:9001 (cc)" + compare},
+		"with an old file": {same + `,{"name":"web-3:9001","service":"","settings_digest":"dd","missing_authority":"onced cluster AB"}`, "The gateway web-3:9001 does not trust the CA \"onced cluster AB\". It will lose its connection to the cluster: replace its --tls file with the current output of `onced cert ca`."},
+		"of one upstream":  {same + `,{"name":"a","service":"pay","settings_digest":"aa","upstream_digest":"1"},{"name":"b","service":"payments","settings_digest":"aa","upstream_digest":"1"}`, "Gateways with the same --upstream differ in --service. A retry may run again at another of these: a (pay), b (payments)" + compare},
+		"without service":  {same + "," + fmt.Sprintf(of, "a", "", "cc") + "," + fmt.Sprintf(of, "b", "", "dd"), "Gateways of the same service have different configurations. A retry may run again at another of these: a (cc), b (dd)" + compare},
 	} {
 		t.Run(name, func(t *testing.T) {
 			s := newStandIn(t, 200, `{"leader":"n1","nodes":[{"id":"n1","healthy":true}],"gateways":[`+tc.gateways+`]}`)
@@ -218,12 +222,12 @@ func TestStatusSaysWhatWillHurt(t *testing.T) {
 	}
 	for _, c := range []struct{ answer, warning, fault string }{
 		{store("79"), "", ""},
-		{store("80"), "the store of n1 is at 80% of --max-store", ""},
-		{store("100"), "", "the store of n1 has reached --max-store, and new keys get 507"},
+		{store("80"), "The store of n1 is at 80% of --max-store", ""},
+		{store("100"), "", "The store of n1 has reached --max-store. New keys get 507"},
 		{`"records":{"resources":7},` + store("100"), "", "0 keys, which expire, and 7 resources, which do not. Delete resources"},
-		{token("old", "15"), "the old secret of the token shop was used 2s ago, and expires in 5h", ""},
+		{token("old", "15"), "The old secret of the token shop expires in 5h. It was used 2s ago", ""},
 		{token("old", "15"), "An onced library keeps the old secret until a node rejects it", ""},
-		{token("current", "10"), "the token shop was used 2s ago, and has expired", ""},
+		{token("current", "10"), "The token shop has expired. It was used 2s ago", ""},
 	} {
 		addr := newStandIn(t, 200, start+c.answer).addr()
 		_, said, err := operate(t, nil, "status", "--addr", addr)
@@ -239,7 +243,7 @@ func TestStatusSaysWhatWillHurt(t *testing.T) {
 
 func TestStatusSaysWhatToDoAboutADamagedStore(t *testing.T) {
 	s := newStandIn(t, 200, `{"leader":"n1","nodes":[{"id":"n1","healthy":true},{"id":"n2","reason":"damaged","store_damaged":true}]}`)
-	if _, err := s.onced(t, "", "status"); err == nil || !strings.Contains(err.Error(), `the store of n2 is damaged: replace the node, as "A store is damaged"`) {
+	if _, err := s.onced(t, "", "status"); err == nil || !strings.Contains(err.Error(), `The store of n2 is damaged. Replace the node, as "A store is damaged"`) {
 		t.Errorf("it says %v", err)
 	}
 }
@@ -252,7 +256,7 @@ func TestStatusDoesNotAdviseToReplaceTheOnlyCopy(t *testing.T) {
 }
 
 func TestStatusWarnsOfNodesWithDifferentSettings(t *testing.T) {
-	for third, want := range map[string]string{"aa": "", "": "", "bb": "the nodes have different settings for keys (n1, n2 against n3)"} {
+	for third, want := range map[string]string{"aa": "", "": "", "bb": "The nodes have different settings for keys (n1, n2 against n3)"} {
 		addr := newStandIn(t, 200, `{"leader":"n1","nodes":[{"id":"n1","healthy":true,"settings_digest":"aa"},{"id":"n2","healthy":true,"settings_digest":"aa"},{"id":"n3","healthy":true,"settings_digest":"`+third+`"}]}`).addr()
 		if _, said, err := operate(t, nil, "status", "--addr", addr); err != nil || !strings.Contains(said, want) || (said == "") != (want == "") {
 			t.Errorf("with %q: error %v, stderr %q", third, err, said)

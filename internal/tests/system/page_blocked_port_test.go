@@ -29,5 +29,5 @@ func TestANodeThatNobodyReachesSaysWhoClaimsToLead(t *testing.T) {
 	b.await(`at("map").textContent.includes("claims to lead") && !/unreachable|down/.test(at("top").textContent)`)
 	b.await(`describeChange({previous: "n2", lost: last.cluster.cluster_time}).startsWith("n1 stopped receiving heartbeats from n2 at ")`)
 	b.looksRight("blocked-port")
-	b.await(`delete last.cluster.claimed_leader, show(), at("now").textContent === "n1 has no leader"`) // as from 0.11.0
+	b.await(`last.cluster.findings = [], show(), at("now").textContent === "n1 has no leader"`) // until the next status arrives
 }

@@ -4,17 +4,11 @@ import (
 	"cmp"
 	"encoding/json"
 	"fmt"
-	"go/ast"
-	"go/parser"
-	"go/token"
 	"net/http"
 	"net/http/httputil"
 	"net/url"
 	"os"
-	"reflect"
-	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -28,8 +22,7 @@ import (
 // condition is a state of a cluster, and what operators see of it.
 type condition struct {
 	alert        string // the critical alert for it, if there is one
-	fails, warns string // what onced status says
-	page         string // a part of the headline, or of the texts below it
+	fails, warns string // a part of what onced status and the page say
 	cause        func(s *report)
 }
 
@@ -61,63 +54,70 @@ func (s *report) token(t status.EndingToken, hoursLeft status.Stamp) {
 const allIsWell = "No action is needed"
 
 var conditions = []condition{
-	{page: allIsWell, cause: func(*report) {}},
+	{cause: func(*report) {}},
 
-	{alert: "OncedNoLeader", fails: "has not formed", page: "has not formed", cause: func(s *report) { s.Leader, s.Nodes = "", nil }},
-	{fails: "although it reaches a quorum", page: "n1 has no leader", cause: func(s *report) { s.Leader = "" }},
-	{fails: "n2 claims to lead", page: "n2 claims to lead", cause: func(s *report) { s.Leader, s.ClaimedLeader = "", "n2" }},
-	{fails: "no leader, and reaches no quorum", page: "n1 cannot reach n2, n3", cause: func(s *report) { s.Leader = ""; s.down(1, 2) }},
-	{fails: "n1 has no leader: check", page: "n1 has no leader", cause: func(s *report) { s.Leader, s.Nodes = "", s.Nodes[1:] }},
-	{fails: "n1 reaches no quorum", page: "n1 cannot reach n2, n3", cause: func(s *report) { s.down(1, 2) }},
-	{fails: "missing or not ready: n3", page: "n3 is down", cause: func(s *report) { s.down(2) }},
-	{fails: "missing or not ready: n3", page: "n3 is not ready", cause: func(s *report) { s.Nodes[2].Healthy, s.Nodes[2].Reason = false, "it is stopping" }},
+	{alert: "OncedNoLeader", fails: "has not formed", cause: func(s *report) { s.Leader, s.Nodes = "", nil }},
+	{fails: "although it reaches a quorum", cause: func(s *report) { s.Leader = "" }},
+	{fails: "n2 claims to lead", cause: func(s *report) { s.Leader, s.ClaimedLeader = "", "n2" }},
+	{fails: "no leader, and reaches no quorum", cause: func(s *report) { s.Leader = ""; s.down(1, 2) }},
+	{fails: "n1 has no leader. Check", cause: func(s *report) { s.Leader, s.Nodes = "", s.Nodes[1:] }},
+	{fails: "n1 reaches no quorum", cause: func(s *report) { s.down(1, 2) }},
+	{fails: "n3 is down", cause: func(s *report) { s.down(2) }},
+	{fails: "n3 is not ready", cause: func(s *report) { s.Nodes[2].Healthy, s.Nodes[2].Reason = false, "it is stopping" }},
 
-	{fails: "the release of n2 is too old", page: "The release of n2 is too old", cause: func(s *report) { s.Nodes[1].Version = "0.17.0" }},
-	{fails: "the release of n2 is too old", page: "The release of n2 is too old", cause: func(s *report) { s.Nodes[1].Version = "0.6.0" }},
-	{page: allIsWell, cause: func(s *report) { s.Nodes[1].Version = "0.18.0" }},
+	{fails: "The release of n2 is too old", cause: func(s *report) { s.Nodes[1].Version = "0.17.0" }},
+	{fails: "The release of n2 is too old", cause: func(s *report) { s.Nodes[1].Version = "0.6.0" }},
+	{cause: func(s *report) { s.Nodes[1].Version = "0.18.0" }},
 
-	{alert: "OncedStoreDamaged", fails: "damaged: replace the node", page: "The store of n2 is damaged", cause: func(s *report) { s.damage(1) }},
-	{fails: "damaged: replace the node", page: "The store of n2 is damaged", cause: func(s *report) { s.damage(1); s.Nodes[1].Healthy, s.Nodes[1].Reason = false, "damage" }},
-	{fails: "first bring back n3", page: "The store of n2 is damaged", cause: func(s *report) { s.damage(1); s.down(2) }},
-	{fails: "first find out why", page: "The store of n2 is damaged", cause: func(s *report) { s.damage(1); s.Leader = "" }},
-	{fails: "the quorum needs both", page: "The store of n2 is damaged", cause: func(s *report) { s.damage(1); s.Nodes = s.Nodes[:2] }},
-	{fails: "replace one node at a time", page: "The store of n2, n3 is damaged", cause: func(s *report) { s.damage(1, 2) }},
-	{fails: "no node has an intact copy", page: "The store of n1, n2, n3 is damaged", cause: func(s *report) { s.damage(0, 1, 2) }},
+	{alert: "OncedStoreDamaged", fails: "damaged. Replace the node", cause: func(s *report) { s.damage(1) }},
+	{fails: "damaged. Replace the node", cause: func(s *report) { s.damage(1); s.Nodes[1].Healthy, s.Nodes[1].Reason = false, "damage" }},
+	{fails: "first bring back n3", cause: func(s *report) { s.damage(1); s.down(2) }},
+	{fails: "first find out why", cause: func(s *report) { s.damage(1); s.Leader = "" }},
+	{fails: "The quorum needs both", cause: func(s *report) { s.damage(1); s.Nodes = s.Nodes[:2] }},
+	{fails: "Replace one node at a time", cause: func(s *report) { s.damage(1, 2) }},
+	{fails: "No node has an intact copy", cause: func(s *report) { s.damage(0, 1, 2) }},
 
-	{alert: "OncedStoreFull", fails: "has reached --max-store", page: "The store is full", cause: func(s *report) { s.store(100) }},
-	{fails: "7 resources", page: "7 resources", cause: func(s *report) { s.store(100); s.Records.Resources = 7; s.down(2) }},
-	{warns: "at 80% of --max-store", page: "The store is almost full", cause: func(s *report) { s.store(80) }},
-	{page: allIsWell, cause: func(s *report) { s.store(79) }},
+	{alert: "OncedStoreFull", fails: "has reached --max-store", cause: func(s *report) { s.store(100) }},
+	{fails: "7 resources", cause: func(s *report) { s.store(100); s.Records.Resources = 7; s.down(2) }},
+	{warns: "at 80% of --max-store", cause: func(s *report) { s.store(80) }},
+	{cause: func(s *report) { s.store(79) }},
 
-	{alert: "OncedDiskFull", page: "A disk is almost full", cause: func(s *report) { s.disk(3.9e9, 20e9) }},
-	{page: "A disk is almost full", cause: func(s *report) { s.disk(0.4e9, 1e9) }},
-	{page: "A disk is almost full", cause: func(s *report) { s.disk(0.1e9, 0) }},
-	{page: allIsWell, cause: func(s *report) { s.disk(4.1e9, 20e9) }},
-	{page: allIsWell, cause: func(s *report) { s.disk(1.6e9, 0.4e9) }}, // small volumes with room
-	{page: allIsWell, cause: func(s *report) { s.disk(0.5e9, 0) }},
+	{alert: "OncedDiskFull", warns: "A disk is almost full", cause: func(s *report) { s.disk(3.9e9, 20e9) }},
+	{warns: "A disk is almost full", cause: func(s *report) { s.disk(0.4e9, 1e9) }},
+	{warns: "A disk is almost full", cause: func(s *report) { s.disk(0.1e9, 0) }},
+	{cause: func(s *report) { s.disk(4.1e9, 20e9) }},
+	{cause: func(s *report) { s.disk(1.6e9, 0.4e9) }}, // small volumes with room
+	{cause: func(s *report) { s.disk(0.5e9, 0) }},
 
-	{alert: "OncedNodeRefuses", warns: "overloaded, and some new keys get 503 at n2", page: "The cluster is overloaded", cause: func(s *report) { s.Nodes[1].Overloaded = true }},
-	{alert: "OncedNodesDiffer", warns: "different settings for keys", page: "Node configurations differ", cause: func(s *report) { s.Nodes[1].SettingsDigest = "other" }},
-	{warns: "accepts plaintext", page: "Unauthenticated access is allowed", cause: func(s *report) { s.Nodes[1].TLS = "migration" }},
-	{warns: "were set back", page: "were set back", cause: func(s *report) { s.TimeAhead = status.LargeClockStep.Milliseconds() + 1 }},
-	{page: allIsWell, cause: func(s *report) { s.TimeAhead = status.LargeClockStep.Milliseconds() }},
+	{alert: "OncedNodeRefuses", warns: "Some new keys get 503 at n2", cause: func(s *report) { s.Nodes[1].Overloaded = true }},
+	{alert: "OncedNodesDiffer", warns: "different settings for keys", cause: func(s *report) { s.Nodes[1].SettingsDigest = "other" }},
+	{warns: "Remove --tls-migration from n2", cause: func(s *report) { s.Nodes[1].TLS = "migration" }},
+	{warns: "were set back", cause: func(s *report) { s.TimeAhead = status.LargeClockStep.Milliseconds() + 1 }},
+	{cause: func(s *report) { s.TimeAhead = status.LargeClockStep.Milliseconds() }},
 
-	{warns: "expires in 5h", page: "The token shop expires in", cause: func(s *report) { s.token(status.EndingToken{}, 5) }},
-	{warns: "has expired", page: "The token shop has expired", cause: func(s *report) { s.token(status.EndingToken{}, -1) }},
-	{warns: "the old secret", page: "The old secret of shop", cause: func(s *report) { s.token(status.EndingToken{Secret: status.OldSecret}, 5) }},
-	{warns: "has 2 duplicates", page: "The unique field email has 2 duplicates", cause: func(s *report) {
+	{warns: "No backup for 4h", cause: func(s *report) { s.Nodes[1].LastBackup = s.ClusterTime - 4*3600_000 }},
+	{cause: func(s *report) { s.Nodes[1].LastBackup = s.ClusterTime - 2*3600_000 }},
+	{warns: "3 keys are blocked", cause: func(s *report) { s.Nodes[2].Blocked = new(int64(3)) }},
+	{warns: "expires in 5h", cause: func(s *report) { s.token(status.EndingToken{}, 5) }},
+	{warns: "has expired", cause: func(s *report) { s.token(status.EndingToken{}, -1) }},
+	{warns: "The old secret", cause: func(s *report) { s.token(status.EndingToken{Secret: status.OldSecret}, 5) }},
+	{warns: "has 2 duplicates", cause: func(s *report) {
 		s.Unique = []status.UniqueField{{Field: "email", State: status.UniqueComplete, Duplicates: 2}}
 	}},
-	{warns: "stuck at the resource r1", page: "The build of the unique field email is stuck", cause: func(s *report) {
+	{fails: "has reached --max-store", warns: "The build continues once there is space", cause: func(s *report) {
+		s.store(100)
+		s.Leader, s.Unique = "n2", []status.UniqueField{{Field: "email", State: status.UniqueBuilding}}
+	}},
+	{warns: "stuck at the resource r1", cause: func(s *report) {
 		s.Unique = []status.UniqueField{{Field: "email", State: status.UniqueBuilding, StuckAt: &status.ResourceName{Namespace: "shop", ID: "r1"}}}
 	}},
 
-	{alert: "OncedGatewaysDiffer", fails: "different configurations", page: "Gateway configurations differ", cause: func(s *report) { s.Gateways[1].Settings = "other" }},
-	{alert: "OncedServiceNamesDiffer", fails: "differ in --service", page: "Gateway configurations differ", cause: func(s *report) { s.Gateways[1].Service = "other" }},
-	{fails: "does not trust the CA", page: "will be unable to connect", cause: func(s *report) { s.Gateways[1].Missing = "new" }},
-	{warns: "these have none: b", page: "has no service name", cause: func(s *report) { s.Gateways[1].Service, s.Gateways[1].Upstream = "", "other" }},
-	{alert: "OncedRouteProblem", warns: "route /pay of shop", page: "Route /pay of shop has a problem", cause: func(s *report) {
-		s.Gateways[1].Problems = []status.RouteProblem{{Route: "/pay", Kind: "refuses", Text: "no key"}}
+	{alert: "OncedGatewaysDiffer", fails: "different configurations", cause: func(s *report) { s.Gateways[1].Settings = "other" }},
+	{alert: "OncedServiceNamesDiffer", fails: "differ in --service", cause: func(s *report) { s.Gateways[1].Service = "other" }},
+	{fails: "does not trust the CA", cause: func(s *report) { s.Gateways[1].Missing = "new" }},
+	{warns: "these have none: b", cause: func(s *report) { s.Gateways[1].Service, s.Gateways[1].Upstream = "", "other" }},
+	{alert: "OncedRouteProblem", warns: "Reported by b: <b>no</b> `key`", cause: func(s *report) {
+		s.Gateways[1].Problems = []status.RouteProblem{{Route: "/pay", Kind: "refuses", Text: "<b>no</b> `key`"}}
 	}},
 }
 
@@ -132,12 +132,6 @@ var alertsBeyondANode = map[string]string{
 	"OncedRestarts":        "a history of metrics",
 	"OncedClientsRejected": "a history of metrics",
 	"OncedCallsFail":       "a history of metrics",
-}
-
-// beyondConditions are the functions of onced status whose texts name no condition of the cluster that responded.
-var beyondConditions = []string{
-	"Help", "settingsLine", "status", // the last one fails if the response is not JSON
-	"awaitReady", "notReady", "differentClusters", // these are about --addr
 }
 
 // TestThePageShowsWhateverStatusReports gives the page and onced status the same reports. Most conditions take long
@@ -183,115 +177,40 @@ func TestThePageShowsWhateverStatusReports(t *testing.T) {
 	// look returns what the command complains of, whether it fails, and the top of the page.
 	look := func(s *report) (said string, failed bool, page string) {
 		status.MarkDifferences(s.Gateways)
+		s.Findings = append([]status.Finding{}, status.Findings(s.Cluster)...)
 		s.Term = current.Load().Term + 1 // tells this report from the last
 		current.Store(s)
 		b.eval(`void refresh()`)
-		stdout, stderr, err := operate(t, nil, "status", "--addr", origin)
+		_, stderr, err := operate(t, nil, "status", "--addr", origin)
 		eventually.True(t, "the page to show the report", func() bool {
 			page = b.eval(fmt.Sprintf(`last.cluster.term === %d && !silent && at("news").innerText`, s.Term))
 			return page != "false"
 		})
-		if err != nil || stderr != "" || strings.Contains(stdout, "Warning") {
-			said = stdout + stderr
+		if err := json.Unmarshal([]byte(page), &page); err != nil {
+			t.Fatal(err)
 		}
-		return said, err != nil, page
+		return stderr, err != nil, page
 	}
 
-	var allSaid strings.Builder
 	for _, want := range conditions {
 		s := healthy()
 		want.cause(s)
 		said, failed, page := look(s)
-		allSaid.WriteString(said)
-		if text := cmp.Or(want.fails, want.warns); !strings.Contains(said, text) || (said == "") != (text == "") || failed != (want.fails != "") {
+		if text := cmp.Or(want.warns, want.fails); !strings.Contains(said, text) || (said == "") != (text == "") || failed != (want.fails != "") {
 			t.Errorf("onced status should fail with %q, or warn of %q. It fails: %t, and says\n%s", want.fails, want.warns, failed, said)
 		}
-		if !strings.Contains(page, want.page) || said != "" && strings.Contains(page, allIsWell) {
-			t.Errorf("the page should say %q, and says %s. onced status says\n%s", want.page, page, said)
+		if strings.Contains(page, allIsWell) != (said == "") {
+			t.Errorf("the page says %s, and onced status says\n%s", page, said)
+		}
+		for _, f := range s.Findings {
+			if !strings.Contains(said, f.String()) || !strings.Contains(page, f.Title) || !strings.Contains(page, f.Advice) {
+				t.Errorf("both should say %q. The page says %s, and onced status says\n%s", f, page, said)
+			}
 		}
 		if want.alert != "" {
 			b.shoot(want.alert)
 		}
 	}
-	for _, text := range statusTexts(t) {
-		for _, part := range formatVerb.Split(text, -1) {
-			if !strings.Contains(allSaid.String(), part) {
-				t.Errorf("no condition makes onced status say %q: add one to conditions, and to api/ui/headline.js", text)
-				break
-			}
-		}
-	}
-
-	// A new condition may reuse a text, or stand in another file. So each field also gets an odd value in turn.
-	for i := range plainFields(healthy()) {
-		s := healthy()
-		f := plainFields(s)[i]
-		switch {
-		case f.Kind() == reflect.Bool:
-			f.SetBool(!f.Bool())
-		case f.Kind() == reflect.String:
-			f.SetString("odd")
-		case f.CanInt():
-			f.SetInt(1 << 40)
-		case f.CanUint():
-			f.SetUint(1 << 30)
-		}
-		if said, _, page := look(s); said != "" && strings.Contains(page, allIsWell) {
-			t.Errorf("the page says %s, and onced status says\n%s", page, said)
-		}
-	}
-}
-
-// plainFields returns the numbers, strings and booleans of the cluster, of n2, and of the gateway b.
-func plainFields(s *report) (all []reflect.Value) {
-	var add func(v reflect.Value)
-	add = func(v reflect.Value) {
-		switch v.Kind() {
-		case reflect.Slice:
-			if v.Len() > 1 {
-				add(v.Index(1))
-			}
-		case reflect.Pointer:
-			if v.IsNil() {
-				v.Set(reflect.New(v.Type().Elem()))
-			}
-			add(v.Elem())
-		case reflect.Struct:
-			for _, field := range v.Fields() {
-				add(field)
-			}
-		default:
-			all = append(all, v)
-		}
-	}
-	add(reflect.ValueOf(s))
-	return all
-}
-
-var formatVerb = regexp.MustCompile(`%(\[\d\])?[a-z%]`)
-
-// statusTexts returns the strings of three words or more in the functions of onced status.
-func statusTexts(t *testing.T) (texts []string) {
-	t.Helper()
-	file, err := parser.ParseFile(token.NewFileSet(), "../../../cmd/onced/internal/ctl/status.go", nil, 0)
-	if err != nil {
-		t.Fatal(err)
-	}
-	ast.Inspect(file, func(n ast.Node) bool {
-		switch n := n.(type) {
-		case *ast.FuncDecl:
-			return !slices.Contains(beyondConditions, n.Name.Name)
-		case *ast.StructType: // its tags have the help of flags
-			return false
-		case *ast.BasicLit:
-			text, _ := strconv.Unquote(n.Value)
-			if strings.Count(text, " ") >= 2 && !strings.Contains(text, "\t") && !strings.HasPrefix(text, "The last backup") { // tabs are in tables
-				texts = append(texts, text)
-			}
-		}
-		return true
-	})
-	return texts
 }
 
 func TestEachCriticalAlertIsOnThePageOrBeyondANode(t *testing.T) {
@@ -315,7 +234,7 @@ func TestEachCriticalAlertIsOnThePageOrBeyondANode(t *testing.T) {
 		for _, rule := range group.Rules {
 			shown := slices.ContainsFunc(conditions, func(c condition) bool { return c.alert == rule.Alert })
 			if rule.Labels.Severity == "critical" && !shown && alertsBeyondANode[rule.Alert] == "" {
-				t.Errorf("add %s to conditions and to api/ui/headline.js, or to alertsBeyondANode", rule.Alert)
+				t.Errorf("add %s to conditions and to cluster/status/findings.go, or to alertsBeyondANode", rule.Alert)
 			}
 		}
 	}

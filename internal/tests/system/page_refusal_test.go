@@ -36,5 +36,5 @@ func TestThePageShowsWhyANodeReportsNoStatus(t *testing.T) {
 	b.await(`at("now").textContent === "This node is not responding" && at("detail").textContent === ""`)
 	status.Store(http.StatusOK)
 	b.await(`at("now").textContent === "n1 is the leader"`)
-	b.await(`last.cluster.nodes = [], showHeadline(), at("detail").textContent.includes("may still have its data")`)
+	b.await(`delete last.cluster.findings, delete last.cluster.unique, show(), at("now").textContent === "n1 reports no findings"`) // as from 0.18.0
 }

@@ -33,12 +33,11 @@ func clientAddr(n status.Node) string {
 func printStatus(w io.Writer, s status.Cluster) error {
 	table := console.NewTable(w, "NODE\tROLE\tTERM\tAPPLIED\tHEALTHY\tHTTP\tRELEASE\tDISK FREE\tCLOCK\tBLOCKED")
 	var notes strings.Builder
-	var lastBackup status.Stamp
 	for _, n := range s.Nodes {
 		role, healthy := "follower", "no"
 		term, applied := strconv.FormatUint(s.Term, 10), strconv.FormatUint(n.AppliedIndex, 10)
 		switch {
-		case isUnreachable(n):
+		case n.Unreachable():
 			role, term, applied = "unreachable", "-", "-"
 		case n.ID == s.Leader:
 			role = "leader"
@@ -47,7 +46,6 @@ func printStatus(w io.Writer, s status.Cluster) error {
 		case !n.Voter:
 			role = "nonvoter"
 		}
-		lastBackup = max(lastBackup, n.LastBackup)
 		if n.Healthy {
 			healthy = "yes"
 		}
@@ -60,7 +58,7 @@ func printStatus(w io.Writer, s status.Cluster) error {
 		fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\t%s\n", n.ID, role, term, applied, healthy, clientAddr(n), cmp.Or(n.Version, "unknown"),
 			formatKnown(n.DiskFree, "%.1fGiB", 1<<30), formatKnown(n.ClockAhead, "%+.3fs", 1000), formatKnown(n.Blocked, "%.0f", 1))
 	}
-	if lastBackup != 0 {
+	if lastBackup := s.LastBackup(); lastBackup != 0 {
 		fmt.Fprintf(&notes, "The last backup was stored %s ago.\n", status.Age(s.ClusterTime.Time().Sub(lastBackup.Time())))
 	}
 	err := table.Flush()
@@ -74,7 +72,7 @@ func settingsLine(s status.Cluster) string {
 		return ""
 	}
 	title, unique := "Settings", "no unique fields"
-	if settingsWarning(s) != nil {
+	if len(s.NodesBySettings()) > 1 {
 		title += " of " + s.Node + " (the nodes differ)"
 	}
 	var fields []string
@@ -100,7 +98,7 @@ func storedLine(s status.Cluster) string {
 		return ""
 	}
 	r := s.Records
-	return fmt.Sprintf("Stored: %s, %s.\n", status.Counted(r.Resources, "resource"), status.Counted(r.Claimed+r.Completed+r.Unknown, "key"))
+	return fmt.Sprintf("Stored: %s, %s.\n", status.Counted(r.Resources, "resource"), status.Counted(r.Keys(), "key"))
 }
 
 // printGateways prints a table in which the gateways of a service stand together.

@@ -12,7 +12,6 @@ import (
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/cmd/onced/internal/console"
-	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/engine"
 )
 
@@ -51,7 +50,7 @@ func (c *oneField) watch(s *console.Session, done func(status.UniqueField, statu
 	for seenAt := time.Now(); ; {
 		_, report, err := c.status(s.Ctx)
 		if err == nil && report.Leader == "" {
-			err = leaderFault(report)
+			err = failure(status.QuorumFindings(report))
 		}
 		if err == nil {
 			field := fieldIn(report, c.Field)
@@ -62,7 +61,7 @@ func (c *oneField) watch(s *console.Session, done func(status.UniqueField, statu
 			seenAt = time.Now()
 		}
 		if err != nil && time.Since(seenAt) > c.Timeout {
-			return fmt.Errorf("%w. The work continues once the cluster is back: `onced status` shows it", err)
+			return fmt.Errorf("%w\nThe work continues once the cluster is back: `onced status` shows it", err)
 		}
 		if !engine.Sleep(s.Ctx, pollEvery) {
 			return errors.New("stopped waiting, but the work continues: `onced status` shows it")
@@ -120,16 +119,14 @@ func (c *uniqueAddCmd) Run(s *console.Session) error {
 			return err
 		}
 	}
-	if warning := duplicatesWarning(field); warning != "" {
-		fmt.Fprintf(s.Stderr, "Warning: %s.\n", warning)
-	}
+	warnOf(s, status.DuplicateFindings(field))
 	return s.Printf("The unique field %q is complete, and covers %s.\n", c.Field, status.Counted(field.Indexed, "resource"))
 }
 
 // isComplete reports whether the build has ended, or why it does not continue.
 func (c *uniqueAddCmd) isComplete(s *console.Session, field status.UniqueField, report status.Cluster) (bool, error) {
 	if field.State == status.UniqueBuilding || field.State == status.UniqueChecking {
-		return false, buildFault(field, report)
+		return false, failure(status.BuildFindings(field, report))
 	}
 	// The status may be that of a node that lags behind. A page of duplicates is up to date.
 	var page api.DuplicatePage
@@ -138,27 +135,6 @@ func (c *uniqueAddCmd) isComplete(s *console.Session, field status.UniqueField, 
 		return false, fmt.Errorf("the field %q was removed before it was complete", c.Field)
 	}
 	return page.Complete && field.State == status.UniqueComplete, nil // after another error, the next poll asks again
-}
-
-// buildFault returns why the build of a field cannot continue, or nil.
-func buildFault(f status.UniqueField, s status.Cluster) error {
-	leaderIsFull := slices.ContainsFunc(s.Nodes, func(n status.Node) bool { return n.ID == s.Leader && isFull(n) })
-	switch {
-	case f.State != status.UniqueBuilding && f.State != status.UniqueChecking:
-	case f.StuckAt != nil:
-		return fmt.Errorf("the build of the unique field %q is stuck at the resource %s in the namespace %q, which has more than %d values: delete that resource, or remove the field",
-			f.Field, f.StuckAt.ID, f.StuckAt.Namespace, fsm.MaxIndexedValues)
-	case leaderIsFull:
-		return fmt.Errorf("the build of the unique field %q waits, as the store has reached --max-store: it continues once there is space", f.Field)
-	}
-	return nil
-}
-
-func duplicatesWarning(f status.UniqueField) string {
-	if f.Duplicates == 0 {
-		return ""
-	}
-	return fmt.Sprintf("the unique field %q has %s from before it was enforced: list them with `onced unique duplicates`, and delete those that you do not need", f.Field, status.Counted(f.Duplicates, "duplicate"))
 }
 
 type uniqueRemoveCmd struct {
