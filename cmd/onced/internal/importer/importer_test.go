@@ -323,14 +323,27 @@ func TestALongMapByIDIsRefusedWhereverItIs(t *testing.T) {
 }
 
 func TestPagesAreRefusedUnlessTheFormatIsGiven(t *testing.T) {
-	const page = "seems to wrap the records"
+	const page, warning = "seems to wrap the records", "counts as ONE record"
 	list := func(n int, item string) string { return "[" + strings.Repeat(item+",", n-1) + item + "]" }
+	lists := func(sizes ...int) (input string) {
+		for i, n := range sizes {
+			input += fmt.Sprintf(`{"n":"%d of %v","items":%s}`+"\n", i, sizes, list(n, "{}"))
+		}
+		return input
+	}
 	withRig(t, func(t *testing.T, r *rig) {
 		for _, c := range []struct {
 			format      Format
 			input, want string
 		}{
 			{Documents, `{"name":"a"}`, ""},
+			{Documents, lists(10), page},
+			{Documents, lists(10, 3), page},
+			{Documents, lists(10, 10, 3), page},
+			{Documents, lists(50, 3, 20, 1), page},
+			{Documents, lists(10, 2, 1), warning},
+			{Documents, lists(12, 9, 1, 30, 2), warning},
+			{Documents, lists(9, 10, 10), ""},
 			{Documents, `{"order":1,"items":[{},{}]}` + "\n" + `{"order":2,"items":[{}]}`, ""},
 			{Export, `{"id":"019b7a3c-1f00-7000-8000-000000000001","data":{"name":"a"}}`, ""},
 			{Export, `[{"id":"019b7a3c-1f00-7000-8000-000000000002","data":{"items":` + list(12, "{}") + `}},{"id":"019b7a3c-1f00-7000-8000-000000000003","data":1}]`, ""},
@@ -342,13 +355,15 @@ func TestPagesAreRefusedUnlessTheFormatIsGiven(t *testing.T) {
 			{Documents, `[{"a":1,"b":2,"c":3,"d":4,"e":5,"f":{}},{}]`, ""},
 		} {
 			r.Format = Auto
-			r.run(c.want == "", c.want, lines(c.input))
+			r.run(c.want != page, c.want, lines(c.input))
 			stored := len(r.outcomes)
-			if (stored == 0) != (c.want == page) {
-				t.Errorf("%s has the outcomes %+v", c.input, r.outcomes)
+			if (stored == 0) != (c.want == page) || strings.Contains(r.said, "Warning") != (c.want == warning) {
+				t.Errorf("%s has the outcomes %+v, and gets: %s", c.input, r.outcomes, r.said)
 			}
 			r.Format = c.format // it gives the same keys
-			r.run(true, fmt.Sprintf(", %d already imported", stored), lines(c.input))
+			if r.run(true, fmt.Sprintf(", %d already imported", stored), lines(c.input)); strings.Contains(r.said, "Warning") {
+				t.Errorf("with --format %s, %s gets: %s", c.format, c.input, r.said)
+			}
 		}
 	})
 }

@@ -10,16 +10,34 @@ import (
 )
 
 // This file recognises a document that may wrap the records that the user means, as {"users":[{…},{…}]} does.
-// An order with its items looks alike, so the import refuses both unless it is given the format.
+// An order with its items looks alike, so only the records after it can tell. Without a format, the import refuses:
+//
+//   - a document that holds a collection, if it is the only record;
+//   - a document with a long list, unless the next two records have none. Of a list's pages, only the last is short.
 
 const unwrapAdvice = "If a field such as users holds the records, import the output of `jq -c '.users[]' FILE` (jq before 1.7 rounds long numbers). " +
 	"For a map by id, or pandas, see docs/import.md#convert-your-data"
 
-var errWrapper = errors.New("nothing was imported: the first object seems to wrap the records. " + unwrapAdvice +
+var errWrapper = errors.New("the first object seems to wrap the records. " + unwrapAdvice +
 	". To store each object whole, as ONE resource, pass --format documents")
+
+// pageWarning is for a first document with a long list that was not refused: a filter can shorten pages.
+const pageWarning = "Warning: the first record has a long list of objects, like a page of a list API, but counts as ONE record. " +
+	"If that is intended, --format documents silences this warning. Otherwise delete what this run has stored. " + unwrapAdvice
 
 // longList is the usual size of a small page of a list API. Most orders have fewer items.
 const longList = 10
+
+// recordsToTell returns how many records it takes to tell that the first of them is no wrapper.
+func recordsToTell(first []byte) int {
+	switch {
+	case !holdsCollection(asDocument(first)):
+		return 1
+	case !hasLongList(first):
+		return 2
+	}
+	return 3
+}
 
 // asDocument returns the fields of text, or nil unless it is an object of the format Documents.
 func asDocument(text []byte) map[string]any {
