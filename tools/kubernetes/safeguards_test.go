@@ -11,12 +11,12 @@ import (
 	"github.com/onced/onced/internal/tests/released"
 )
 
-// testSafeguards installs releases with the chart of 0.4.0, and upgrades them. It has a namespace
+// testSafeguards installs releases with the last released chart, and upgrades them. It has a namespace
 // of its own, in which no pod starts: no host matches the nodeSelector, and no volume the class.
 func testSafeguards(t *testing.T, c *controlPlane) {
 	released.Need(t)
 	dir := workDir(t)
-	check(t, exec.Command("git", "-C", "../..", "archive", "--prefix=old/", "--output="+dir+"/old.tar", released.Named("0.4.0").Commit+":deploy/helm/onced").Run())
+	check(t, exec.Command("git", "-C", "../..", "archive", "--prefix=old/", "--output="+dir+"/old.tar", released.Last().Commit+":deploy/helm/onced").Run())
 	check(t, os.CopyFS(dir+"/shop/charts/onced", os.DirFS("../../deploy/helm/onced")))
 	const common = "image: {repository: mine.example/onced}\nnodeSelector: {pool: none}\n"
 	const service = common + "gateway: {service: payments, container: {image: payments}"
@@ -71,10 +71,10 @@ func testSafeguards(t *testing.T, c *controlPlane) {
 	expect(fails, "nodes -f nodes.yaml --set storage.size=1Gi", "volumes cannot shrink")
 	expect(fails, "nodes -f nodes.yaml --set storage.size=2Gi", "patch pvc data-keys-2", "delete statefulset keys --cascade=orphan")
 
-	// --reuse-values hides the new chart's defaults, and keeps the old grace period.
+	// --reuse-values hides the new chart's defaults.
 	expect(succeeds, "nodes --reuse-values")
 	digest := " --set image.digest=sha256:" + strings.Repeat("ab", 32)
-	expect(succeeds, "service --reuse-values"+digest, "terminationGracePeriodSeconds is 150, and the configured timeouts need 290")
+	expect(succeeds, "service --reuse-values --set gateway.terminationGracePeriodSeconds=150"+digest, "terminationGracePeriodSeconds is 150, and the configured timeouts need 290")
 	expect(succeeds, "service -f service.yaml --set 'gateway.nodes={other:8001},image.tag=next,enabled=false,podLabels.app=a,gateway.container.restartPolicy=Never'"+digest,
 		"all addresses in gateway.nodes have changed", "image.digest has not", "enabled=false has no effect", "podLabels.app is ignored", "restartPolicy is ignored")
 	expect(succeeds, "nodes -f no-config.yaml --set-json 'config={}' --set backup.enabled=false", "removed the setting ttl")
