@@ -137,7 +137,12 @@ func (s *server) listDuplicates(x *exchange) error {
 	if err != nil {
 		return fmt.Errorf("list duplicates: %w", err)
 	}
-	page := DuplicatePage{Duplicates: []Duplicate{}, Complete: meta.UniqueField(x.target).State == fsm.UniqueState_COMPLETE_INDEX}
+	used, err := s.cluster.HasEntries(x.target)
+	if err != nil {
+		return fmt.Errorf("list duplicates: %w", err)
+	}
+	complete := meta.UniqueField(x.target).State == fsm.UniqueState_COMPLETE_INDEX
+	page := DuplicatePage{Duplicates: []Duplicate{}, Complete: complete, Unused: complete && !used}
 	for _, d := range listed {
 		page.Duplicates = append(page.Duplicates, Duplicate{d.Namespace, d.ID, d.Of})
 	}
@@ -150,7 +155,8 @@ func (s *server) listDuplicates(x *exchange) error {
 // DuplicatePage is a response of GET /v1/unique/{field}/duplicates.
 type DuplicatePage struct {
 	Duplicates []Duplicate `json:"duplicates"`
-	Complete   bool        `json:"complete"` // otherwise the build may find more
+	Complete   bool        `json:"complete"`        // otherwise the build may find more
+	Unused     bool        `json:"unused,omitzero"` // no resource has a value in the field
 	Next       string      `json:"next,omitempty"`
 }
 

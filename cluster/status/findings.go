@@ -284,7 +284,7 @@ func DuplicateFindings(f UniqueField) []Finding {
 		return nil
 	}
 	return finding(Notice, fmt.Sprintf("The unique field %q has %s from before it was enforced", f.Field, Counted(f.Duplicates, "duplicate")),
-		"List them with `onced unique duplicates`, and delete those that you do not need.")
+		"List them with `onced unique duplicates %q`, and delete those that you do not need.", f.Field)
 }
 
 func tokenFindings(s Cluster) (all []Finding) {

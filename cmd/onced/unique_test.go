@@ -37,7 +37,7 @@ func TestAUniqueFieldIsManagedByCommands(t *testing.T) {
 	r := newResourceRig(t)
 	first, second := r.creates("a", `{"a/b":1}`), r.creates("b", `{"a/b":1}`)
 	r.says("unique add a/b", `The unique field "a/b" is complete, and covers 2 resources.`, "has 1 duplicate from before", "")
-	r.says("status", `unique fields "a/b" (complete), "email" (complete).`, "onced unique duplicates", "")
+	r.says("status", `unique fields "a/b" (complete), "email" (complete).`, `onced unique duplicates "a/b"`, "")
 	var listed api.Duplicate
 	if err := json.Unmarshal([]byte(r.says("unique duplicates a/b", "duplicate_of", "", "")), &listed); err != nil || listed != (api.Duplicate{Namespace: "default", ID: second, Of: first}) {
 		t.Errorf("the duplicate is %v: %v", listed, err)
@@ -54,7 +54,17 @@ func TestAUniqueFieldIsManagedByCommands(t *testing.T) {
 	r.says("status", `unique fields "email" (complete).`, "", "")
 
 	r.says("unique add user[email]", "", "", "write user.email")
-	r.says("unique add user[email] --force", "is complete", "", "")
+	r.says("unique add user[email] --force", "is complete", "onced unique remove 'user[email]'", "")
+}
+
+func TestAddingAFieldThatNoResourceHasWarns(t *testing.T) {
+	r := newResourceRig(t)
+	r.says("unique add phone", "covers 0 resources", "", "") // an empty store says nothing about the path
+	r.creates("a", `{"tickets":[{"seat":"A1"}]}`)
+	r.says("unique add tickets.seat", "is complete", "", "")
+	for range 2 { // also once the field is complete
+		r.says("unique add seat", "is complete", `No stored resource has a value in the field "seat"`, "")
+	}
 }
 
 func TestAStuckBuildFailsItsCommands(t *testing.T) {

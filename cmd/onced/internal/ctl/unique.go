@@ -120,7 +120,23 @@ func (c *uniqueAddCmd) Run(s *console.Session) error {
 		}
 	}
 	warnOf(s, status.DuplicateFindings(field))
+	if field.Indexed > 0 {
+		c.warnIfUnused(s)
+	}
 	return s.Printf("The unique field %q is complete, and covers %s.\n", c.Field, status.Counted(field.Indexed, "resource"))
+}
+
+// warnIfUnused catches a mistyped path, whose build succeeds like any other. The field is complete, so an error fails nothing.
+func (c *uniqueAddCmd) warnIfUnused(s *console.Session) {
+	if page, err := c.firstDuplicate(s); err == nil && page.Unused {
+		fmt.Fprintf(s.Stderr, "Warning: No stored resource has a value in the field %q. If its path inside data is wrong, undo this with `onced unique remove %s`.\n",
+			c.Field, console.ShellQuoted(c.Field))
+	}
+}
+
+func (c *uniqueAddCmd) firstDuplicate(s *console.Session) (page api.DuplicatePage, _ error) {
+	err := c.ask(s, http.MethodGet, c.path()+"/duplicates", url.Values{"limit": {"1"}}, nil, &page)
+	return page, err
 }
 
 // isComplete reports whether the build has ended, or why it does not continue.
@@ -129,8 +145,7 @@ func (c *uniqueAddCmd) isComplete(s *console.Session, field status.UniqueField, 
 		return false, failure(status.BuildFindings(field, report))
 	}
 	// The status may be that of a node that lags behind. A page of duplicates is up to date.
-	var page api.DuplicatePage
-	err := c.ask(s, http.MethodGet, c.path()+"/duplicates", url.Values{"limit": {"1"}}, nil, &page)
+	page, err := c.firstDuplicate(s)
 	if isNotFound(err) {
 		return false, fmt.Errorf("the field %q was removed before it was complete", c.Field)
 	}
