@@ -40,7 +40,7 @@ func TestTheDocumentsNameFlagsThatExist(t *testing.T) {
 	}
 	collect(parser.Model.Node)
 	pages := markdown.Pages(t, "../../docs")
-	tools := []string{"../../docs/performance.md", "../../docs/client-test.md", "../../docs/testing.md", "../../docs/kubernetes.md"} // show commands of other programs
+	tools := []string{"../../docs/performance.md", "../../docs/retries.md", "../../docs/testing.md", "../../docs/kubernetes.md"} // show commands of other programs
 	pages = slices.DeleteFunc(pages, func(page string) bool { return slices.Contains(tools, page) })
 	for _, name := range append(pages, "../../README.md", "../../CHANGELOG.md") {
 		text, err := os.ReadFile(name)

@@ -207,14 +207,14 @@ func TestAnOpenKeySaysWhatReplacedIts201(t *testing.T) {
 }
 
 func TestEveryStatusToRetryIsSentOrNamedAsALimit(t *testing.T) {
-	find := func(page, passage string) string {
-		text, err := os.ReadFile("../../../docs/" + page)
+	find := func(passage string) string {
+		text, err := os.ReadFile("../../../docs/retries.md")
 		if err != nil {
 			t.Fatal(err)
 		}
 		return regexp.MustCompile(passage).FindString(string(text))
 	}
-	rule, limit := find("retries.md", `Retry after a timeout[^.]+`), find("client-test.md", `replaces no 201 with[^.]+`)
+	rule, limit := find(`Retry after a timeout[^.]+`), find(`replaces no 201 with[^.]+`)
 	sent := map[int]bool{}
 	for n := 1; n <= 31; n++ {
 		if l := (Plan{Thorough: true}).lossOf(n); l != nil {

@@ -39,7 +39,7 @@ func (*clientCommand) Help() string {
 		"The command runs in this directory. ONCED_ADDR has the addresses of three new nodes, as HOST:PORT,HOST:PORT,HOST:PORT. " +
 		"Until the command ends, the test kills, pauses and partitions the leader in turn. " +
 		"It also loses the responses of the first creates, and then of every tenth, although the resource is stored: the client gets a closed connection or a 504. " +
-		"A correct client sends the same key and data again until it gets a final response. See docs/client-test.md.\n\n" +
+		"A correct client sends the same key and data again until it gets a final response. See docs/retries.md#client-test.\n\n" +
 		"Exit status: 0 if the client got a final response for every key, was told of every stored resource, and the command succeeded, and 1 if not. A request that is in flight at the end is undecided. " +
 		"It is 2 if the command cannot be started, succeeds without a create, ends while it waits for a lost response, or is interrupted. " +
 		"An interrupted run still exits with 1 if a retry has already got 422, or has stored a second resource."

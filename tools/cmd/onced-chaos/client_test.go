@@ -146,7 +146,7 @@ func TestTheRetryExamplesPass(t *testing.T) {
 		t.Skip("waits for timeouts of 15 s")
 	}
 	root, rootErr := filepath.Abs("../../..")
-	page, pageErr := os.ReadFile(filepath.Join(root, "docs/client-test.md"))
+	page, pageErr := os.ReadFile(filepath.Join(root, "docs/retries.md"))
 	base, portsErr := loopback.Ports(4)
 	if err := errors.Join(rootErr, pageErr, portsErr); err != nil {
 		t.Fatal(err)
