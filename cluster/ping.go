@@ -54,6 +54,8 @@ type pong struct {
 	Fitness    election.Fitness `json:"fitness,omitempty"`      // how well the node could lead
 	Sync       int64            `json:"sync_ms,omitempty"`      // how long a sync of its disk has taken recently
 	CutOffFrom string           `json:"cut_off_from,omitempty"` // a leader that the node hears, but does not reach
+	// Changes are those of the ping with the earlier ones, if the leader lacks them (leaderHistory).
+	Changes []status.LeaderChange `json:"changes,omitempty"`
 	// Gateways are those that have reported to the node, if the ping asks for them.
 	Gateways         []reportedGateway `json:"gateways,omitempty"`
 	Uses             *TokenUses        `json:"uses,omitempty"`

@@ -12,6 +12,7 @@ import (
 	"github.com/onced/onced/cluster/election"
 	"github.com/onced/onced/cluster/raftfix"
 	"github.com/onced/onced/cluster/rpc"
+	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/frames"
 )
@@ -110,12 +111,13 @@ func sendJSON(w *frames.Writer, kind frames.Kind, id uint64, v any) error {
 
 // answerPing takes what a ping announces, and answers what it asks for.
 func (n *Node) answerPing(from string, question ping) pong {
+	var changes []status.LeaderChange
 	// Trust an announcement only if this node's raft also takes its sender for the leader.
 	if leader, _ := n.raft.leader.get(); question.Leader && leader == question.From {
 		n.clock.SetAnnounced(question.Time)
 		n.clock.SetAhead(question.Ahead)
 		n.ready.setLeaderApplied(question.Applied)
-		n.history.setFromLeader(question.From, question.Changes)
+		changes = n.history.setFromLeader(question.From, question.Changes)
 	}
 	if question.AwaitsClocks {
 		n.ready.noteClockWait()
@@ -137,6 +139,7 @@ func (n *Node) answerPing(from string, question ping) pong {
 		File:      n.cfg.Certificates.Digest(),
 		Fitness:   n.health.fitness(),
 		Sync:      sync.Milliseconds(),
+		Changes:   changes,
 		Condition: n.condition(),
 	}
 	answer.CutOffFrom, _ = n.failover.cutOffFrom()

@@ -100,7 +100,7 @@ func (k *timekeeper) pingServers(ctx context.Context) {
 		k.clock.SetAnnounced(now)
 		k.ready.setLeaderApplied(applied)
 	}
-	announcement := ping{Leader: knowsTime, Time: now, Ahead: k.clock.AheadOfClocks().Milliseconds(), Applied: applied, Changes: k.history.get()}
+	announcement := ping{Leader: knowsTime, Time: now, Ahead: k.clock.AheadOfClocks().Milliseconds(), Applied: applied, Changes: k.history.announce()}
 	if announcement.AwaitsClocks = k.clock.IsWaiting(); announcement.AwaitsClocks {
 		k.ready.noteClockWait()
 	}
@@ -117,6 +117,7 @@ func (k *timekeeper) pingServers(ctx context.Context) {
 			asked := time.Now()
 			if answer, err := k.pinger.ping(ctx, id, announcement); err == nil {
 				k.clock.SetPeer(id, answer.Wall, asked)
+				k.history.addEarlier(answer.Changes)
 				signal(k.clockUpdated)
 			}
 		})
