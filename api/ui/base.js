@@ -46,7 +46,7 @@ function draw(name, attributes, ...content) {
 }
 
 // put makes elements the content of a place. It keeps those that have not changed: somebody may be reading them, or about
-// to press a button.
+// to press a button. If an element with the focus has changed, the same control of the new one gets the focus.
 function put(place, elements) {
   const name = (e, i) => e.dataset.of ?? i;
   const old = new Map([...place.children].map((e, i) => [name(e, i), e]));
@@ -56,7 +56,11 @@ function put(place, elements) {
     if (details) e.querySelector("details").open = details.open;
     return before?.isEqualNode(e) ? before : e;
   });
-  if (shown.length !== place.children.length || shown.some((e, i) => e !== place.children[i])) place.replaceChildren(...shown);
+  if (shown.length === place.children.length && shown.every((e, i) => e === place.children[i])) return;
+  const focused = document.activeElement, successor = shown.find((e, i) => old.get(name(e, i))?.contains(focused));
+  place.replaceChildren(...shown);
+  const isSame = e => e.className === focused.className && e.href === focused.href;
+  [...successor?.querySelectorAll(focused.localName) ?? []].find(isSame)?.focus({ preventScroll: true });
 }
 
 // pairs returns a list of the names and values of an object. It leaves out empty values.

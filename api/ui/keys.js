@@ -1,6 +1,8 @@
 // Keys: their cards, the actions on a blocked one, and the search.
 
-const keyPath = r => "v1/keys/" + encodeURIComponent(r.key).replace(/^\.+$/, dots => dots.replaceAll(".", "%2E"));
+// A browser drops the path segments . and .., so the node takes these keys with a space after them.
+const keyPath = r => "v1/keys/" + encodeURIComponent(r.key).replace(/^\.\.?$/, "$&%20");
+const recordID = r => [r.namespace, r.key, r.fence].join();
 const inNamespace = r => r.namespace ? "?namespace=" + encodeURIComponent(r.namespace) : "";
 const needsDecision = r => r.state === "unknown" && r.on_lapse === "block";
 
@@ -38,9 +40,10 @@ function card(r) {
     title(r),
     pairs({
       ...owner(r), Operation: code(r.hash + "…"), "Last outcome check": r.last_answer,
-      "Expires in": blocks && r.expires_at ? duration(Date.parse(r.expires_at) - now()) + ", after which a retry runs again" : "",
+      "Expires in": r.expires_at && r.state !== "claimed" ? duration(Date.parse(r.expires_at) - now()) + ", after which a retry runs again" : "",
       "Duplicate of": r.same_as && same(r.same_as), "Later duplicates": r.same_later?.map(same).join("\n"),
-      Response: response?.body && code(response.body.length > 200 ? response.body.slice(0, 200) + "…" : response.body),
+      Response: response?.body_dropped ? "Erased, or too large or a stream and so never stored. The request does not run again."
+        : response?.body && code(response.body.length > 200 ? response.body.slice(0, 200) + "…" : response.body),
     }),
     isPending(r) ? make("p", { className: "bad" }, "The service reports this request as pending. If it keeps a ledger, do not record a response or allow a retry: the row would stay begun, and the charge would never be booked. Read the service's log, fix the cause or end the row with ", code("onced_resolve"), ", and then use “Ask the service”.") : "",
     blocks ? make("div", { className: "decisions" },
@@ -51,14 +54,22 @@ function card(r) {
       ...fields, same_as: undefined, same_later: undefined, check_headers: headerLines(r), "response status": response?.status, "response body": response?.body ?? response?.body_base64,
       ...Object.fromEntries(Object.entries(response?.headers ?? {}).map(([name, values]) => [name, values.join(", ")])),
     })));
-  e.dataset.of = [r.namespace, r.key, r.fence];
+  e.dataset.of = recordID(r);
   return e;
 }
 
 let blocked = {}; // the last answer about the keys that need a decision
 let maxCards = 4; // how many of them are shown
 
-// blockedCount returns how many keys need a decision. The list has at most 100, and only operators get it.
+// listBlocked returns as many pages of the blocked keys as the cards need, as one response.
+async function listBlocked(keys = [], after = "") {
+  const page = await ask("v1/keys?state=blocked&all_namespaces=true&after=" + encodeURIComponent(after), undefined, 5000);
+  if (!page.ok) return page;
+  page.body.keys.unshift(...keys);
+  return page.body.next && page.body.keys.length < maxCards ? listBlocked(page.body.keys, page.body.next) : page;
+}
+
+// blockedCount returns how many keys need a decision. Only operators get the list.
 const blockedCount = () => blocked.ok ? Math.max(blocked.body.total ?? 0, blocked.body.keys.length) : Math.max(0, ...last.cluster.nodes.map(n => n.keys_blocked ?? 0));
 
 function showBlocked() {
@@ -68,7 +79,7 @@ function showBlocked() {
   at("more").textContent = blocked.status === 403 ? "Sign in with an operator token to see the blocked keys."
     : !blocked.ok ? blocked.body?.detail ?? ""
     : all > shown.length ? "Showing " + number(shown.length) + " of " + number(all) + " blocked keys." : "";
-  at("show-more").hidden = shown.length === keys.length;
+  at("show-more").hidden = shown.length === keys.length && !blocked.body?.next;
   at("decide").hidden = !all;
 }
 
@@ -95,17 +106,38 @@ const inWords = ({ status, headers, body }) => "status " + status + ", " + (head
 
 const errorOf = answer => answer.body.detail || "The node responded with " + answer.status + ".";
 
+const actions = { done: "Record a response", again: "Allow a retry", check: "Ask the service" };
+const successes = { done: "The response is recorded.", again: "The next retry runs.", check: "An outcome check is requested." };
+
+// act sends the call for an action on r, and keeps a line with its result. It returns why the call failed, or "".
+async function act(r, action, call, body) {
+  const line = make("p", {});
+  const say = (colour, text) => line.replaceChildren(span("", actions[action] + " for the key "), code(r.key), span("", " in " + r.namespace + ": "), span(colour, text));
+  say("wait", "Waiting for the cluster…");
+  at("calls").replaceChildren(line, ...at("calls").children);
+  const response = await ask(keyPath(r) + call + inNamespace(r), { fence: r.fence, ...body }).catch(() => ({ status: 504, body: { detail: "The node is not responding." } }));
+  const failure = response.ok ? "" : (response.status >= 500 ? "The call may still take effect, so look at the key before you try again. " : "") + errorOf(response);
+  say(failure ? "bad" : "good", failure || successes[action]);
+  if (response.ok && action === "check") checked = r;
+  if ([...at("found").children].some(e => e.dataset.of === recordID(r))) clearSearch(); // that card is out of date
+  refresh();
+  return failure;
+}
+
 // openDialog shows the form for an action on r: done, again or check. consequence returns the text above the button. submit
 // returns the call and its body, or nothing to keep the form open. The call has the fence of r, so if the key has a newer
 // record by then, nothing is changed.
-function openDialog(r, action, heading, button, consequence, submit) {
+function openDialog(r, action, button, consequence, submit) {
   at("settle").className = action;
-  at("question").textContent = heading;
+  at("question").textContent = actions[action];
   put(at("subject"), [title(r), pairs(owner(r))]);
   at("answer").hidden = at("answer").disabled = action !== "done";
   at("check").hidden = at("check").disabled = action !== "check";
   at("ledger").hidden = action === "check" || !r.route;
   at("confirm").textContent = button;
+  at("cancel").textContent = "Cancel";
+  at("confirm").disabled = false;
+  at("sent").hidden = true;
   const form = at("settle").querySelector("form");
   form.reset(); // what was entered for another request is not this one's
   form.oninput = () => {
@@ -113,23 +145,19 @@ function openDialog(r, action, heading, button, consequence, submit) {
     at("refusal").textContent = "";
   };
   form.oninput();
-  form.onsubmit = async event => {
+  const onsubmit = form.onsubmit = async event => {
     event.preventDefault();
     const [call, body] = submit() ?? [];
     if (!call) return;
     at("confirm").disabled = true;
-    try {
-      const answer = await ask(keyPath(r) + call + inNamespace(r), { fence: r.fence, ...body });
-      if (answer.ok) at("settle").close();
-      else at("refusal").textContent = errorOf(answer);
-      checked = answer.ok && action === "check" ? r : undefined;
-    } catch {
-      at("refusal").textContent = "The node is not responding. Try again, or use another node.";
-    }
+    at("sent").hidden = false;
+    at("cancel").textContent = "Close";
+    const failure = await act(r, action, call, body);
+    if (form.onsubmit !== onsubmit) return; // the dialog was opened again since
     at("confirm").disabled = false;
-    put(at("found"), []);
-    put(at("verdict"), []);
-    refresh();
+    at("sent").hidden = true;
+    at("refusal").textContent = failure;
+    if (!failure) at("settle").close();
   };
   at("settle").showModal();
 }
@@ -137,11 +165,11 @@ function openDialog(r, action, heading, button, consequence, submit) {
 // decide opens the form for the manual resolution of r.
 function decide(r, done) {
   if (!done) {
-    openDialog(r, "again", "Allow a retry", "It had no effect: allow a retry",
+    openDialog(r, "again", "It had no effect: allow a retry",
       () => "The next retry runs this request again. If the original request was processed, or is still in flight, the customer is charged twice.", () => ["/resolve", { retry: true }]);
     return at("cancel").focus(); // pressing Enter twice must not run a request again
   }
-  openDialog(r, "done", "Record a response", "Record this response", () => "From now on every retry gets " + inWords(entered()) + ". The request does not run again.", () => {
+  openDialog(r, "done", "Record this response", () => "From now on every retry gets " + inWords(entered()) + ". The request does not run again.", () => {
     const response = entered();
     at("refusal").textContent = fault(response);
     if (at("refusal").textContent || !response.body && !confirm("Record a response without a body? Every retry gets " + inWords(response) + ".")) return;
@@ -152,7 +180,7 @@ function decide(r, done) {
 // requestCheck opens the form that requests an outcome check. It shows the stored headers, so a changed value is meant to
 // replace the stored one.
 function requestCheck(r) {
-  openDialog(r, "check", "Ask the service", "Request an outcome check",
+  openDialog(r, "check", "Request an outcome check",
     () => "If the service finds no row in its ledger (its table of operations), it reports that nothing was done, and the next retry runs. " +
       "So the customer is charged twice if a header names another tenant, or if the ledger did not cover this request.", () => {
       const lines = at("headers").value.split("\n").filter(line => line.trim()).map(line => line.match(/^([^:]+):(.*)$/)?.slice(1).map(part => part.trim()));
@@ -185,14 +213,37 @@ function ranTwice(records) {
       (same.length === 2 ? "twice" : same.length + " times") + ". Check your service for the operations " + same.map(r => r.hash + "…").join(" and "))));
 }
 
+let searches = 0; // counts how often the result was cleared, so that a late response is recognized
+
+function clearSearch() {
+  put(at("verdict"), []);
+  put(at("found"), []);
+  return ++searches;
+}
+
+// forgetKeys removes all that the last token was allowed to see.
+function forgetKeys() {
+  [blocked, checked] = [{}, undefined];
+  clearSearch();
+  at("settle").close();
+  for (const place of ["blocked", "calls", "subject"]) put(at(place), []);
+}
+
 async function search() {
-  const wanted = { key: at("key").value.trim(), namespace: at("namespace").value.trim() };
+  const text = at("key").value.trim(), wanted = { key: text.replace(/^([0-9a-f]{8})…$/, "$1"), namespace: at("namespace").value.trim() };
+  const mine = clearSearch(), say = note => put(at("verdict"), [make("p", { className: "soft" }, note)]);
+  checked = undefined; // its result would replace this one
+  if (wanted.key.endsWith("…")) return say("This text is shortened, and is no idempotency key. Enter the whole key, or its operation.");
+  say("Searching…");
   const look = path => ask(path, undefined, 60000).catch(() => ({ body: { detail: "The node is not responding." } }));
-  let answer = wanted.namespace ? undefined : await look("v1/keys?all_namespaces=true&key=" + encodeURIComponent(wanted.key));
-  if (!answer || answer.status === 403) answer = await look(keyPath(wanted) + inNamespace(wanted)); // 403: all are for operators
-  const found = answer.ok ? answer.body.keys ?? [answer.body] : [];
+  const mayBeOperation = /^[0-9a-f]{8}([0-9a-f]{24})?$/.test(wanted.key); // only the search of all namespaces finds those
+  let answer = wanted.namespace ? await look(keyPath(wanted) + inNamespace(wanted)) : undefined;
+  if (!answer || answer.status === 404 && mayBeOperation) answer = await look("v1/keys?all_namespaces=true&key=" + encodeURIComponent(wanted.key));
+  if (answer.status === 403 && !wanted.namespace) answer = await look(keyPath(wanted)); // all namespaces are for operators
+  if (mine !== searches) return;
+  const found = (answer.ok ? answer.body.keys ?? [answer.body] : []).filter(r => !wanted.namespace || r.namespace === wanted.namespace);
   const note = found.length ? (answer.body.next ? "The first " : "") + plural(found.length, "record", "records") + " as of " + clock(Date.now()) + ":"
-    : answer.ok ? "No record of this idempotency key in any namespace. The key was never used, or its record has expired or was removed, so the request may still have been processed."
+    : answer.ok ? "No record of this idempotency key in " + (wanted.namespace || "any namespace") + ". The key was never used, or its record has expired or was removed, so the request may still have been processed."
     : errorOf(answer);
   const restored = answer.body.restored_at ? [make("p", { className: "wait" },
     "The cluster was restored at about " + clock(answer.body.restored_at) + ". Requests that came after the backup have no record: check them in your service.")] : [];

@@ -59,12 +59,13 @@ async function refresh() {
       silent = undefined;
       count();
       show(); // the list may take seconds during an election
-      if (answer.body.leader) blocked = await ask("v1/keys?state=blocked&all_namespaces=true", undefined, 5000).catch(() => blocked);
+      if (answer.body.leader) blocked = await listBlocked().catch(() => blocked);
       await showChecked();
     } else {
       at("note").textContent = refusal();
       document.title = "onced";
-      [last, silent, blocked, wait] = [undefined, undefined, {}, 60000];
+      [last, silent, wait] = [undefined, undefined, 60000];
+      forgetKeys();
     }
     at("login").hidden = !refusal && !(blocked.status === 403 && blockedCount());
   } catch {
@@ -80,7 +81,8 @@ async function refresh() {
 
 at("login").addEventListener("submit", event => {
   event.preventDefault();
-  keep(at("token").value);
+  forgetKeys();
+  keep(at("token").value.trim());
   at("token").value = "";
   refresh();
 });
@@ -92,6 +94,7 @@ at("cancel").addEventListener("click", () => at("settle").close());
 at("show-more").addEventListener("click", () => {
   maxCards += 20;
   show();
+  refresh();
 });
 at("search").addEventListener("submit", event => {
   event.preventDefault();
