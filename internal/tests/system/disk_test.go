@@ -207,7 +207,7 @@ func TestABackupLeavesADamagedNodeWhichGoesOnServing(t *testing.T) {
 	})
 	eventually.True(t, "the status to name the damage", func() bool {
 		_, _, err := operate(t, nil, "status", "--addr", other.HTTP)
-		return err != nil && strings.Contains(err.Error(), "the store of "+damaged.ID+" is damaged")
+		return err != nil && strings.Contains(err.Error(), "The store of "+damaged.ID+" is damaged")
 	})
 	if _, metrics, _ := c.get(victim, "/metrics"); !bytes.Contains(metrics, []byte("\nonced_store_damaged 1\n")) || !c.ready(victim) {
 		t.Error("the node is not ready, or its metrics do not show the damage")
