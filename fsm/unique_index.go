@@ -20,17 +20,20 @@ import (
 //
 // An entry of tableUnique from below UniqueLevel can outlive its resource. It then counts as absent.
 
-// index adds a value of a resource, as its owner or as a duplicate. It changes nothing if the index has it already.
+// index adds a value of a resource. It changes nothing if the index has it already. Of two resources, the one with the lower
+// id is the older, and becomes the owner: an operator who deletes the duplicates must keep the original.
 func (t *transaction) index(f *UniqueField, namespace string, u *Unique, id string) error {
 	holder, err := holderOf(t.batch, namespace, u)
 	if err != nil || holder == id {
 		return err
 	}
-	if holder == "" {
+	if holder == "" || id < holder {
 		t.setOwner(appendUniqueKey(nil, namespace, u), id)
+	}
+	if holder == "" {
 		return nil
 	}
-	key := extraKey(namespace, u, id)
+	key := extraKey(namespace, u, max(id, holder))
 	listed, err := t.batch.Get(key)
 	if err == nil && listed == nil {
 		t.batch.Set(key, nil)

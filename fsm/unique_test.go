@@ -213,6 +213,18 @@ func TestAValueIsTakenUntilItsLastHolderIsDeleted(t *testing.T) {
 	}
 }
 
+func TestAResourceThatIsCreatedDuringABuildIsTheDuplicate(t *testing.T) {
+	r := newRigAt(t, UniqueLevel)
+	r.stores("r1", "a=1")
+	r.do(addUnique("add", "a"))
+	r.at(1).stores("r2", "a=1")
+	r.finish("a", 10)
+	if listed, _, _ := r.Duplicates("a", nil, 10); len(listed) != 1 || listed[0].ID != "r2" || listed[0].Of != "r1" {
+		t.Errorf("the duplicates are %v", listed)
+	}
+	r.checkIndex("a")
+}
+
 func TestACommandForOtherUniqueFieldsIsOutdatedUnlessItIsARetry(t *testing.T) {
 	r := newRigAt(t, UniqueLevel)
 	r.stores("r1", "a=1")
