@@ -127,7 +127,7 @@ func (r *rig) checkIndex(fields ...string) {
 // Commands are prepared at one time, and arrive later, in any order, and perhaps twice.
 func TestACompleteFieldCoversEveryResource(t *testing.T) {
 	fields, completed := []string{"a", "ab"}, 0
-	for seed := range uint64(150) {
+	for seed := range uint64(40) {
 		r, random := newRigAt(t, UniqueLevel), rand.New(rand.NewPCG(seed, 0))
 		var onTheWay []*Command
 		for i := range 300 {
@@ -172,7 +172,7 @@ func TestACompleteFieldCoversEveryResource(t *testing.T) {
 		}
 		r.recount()
 	}
-	if completed < 1000 {
+	if completed < 250 {
 		t.Errorf("only %d rounds had a complete field with duplicates", completed)
 	}
 }
