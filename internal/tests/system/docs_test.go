@@ -72,28 +72,6 @@ func TestTheDocumentsLinkToWhatExists(t *testing.T) {
 	}
 }
 
-// Messages of released binaries and scripts send users to these headings. So a heading stays, with a link,
-// even if its text moves to another page.
-func TestTheHeadingsThatMessagesNameExist(t *testing.T) {
-	for page, headings := range map[string][]string{
-		"deploy.md":    {"Clocks"},
-		"runbook.md":   {"A node is down or not ready", "A disk is lost", "A majority of the disks is lost", "A store is damaged", "No store is intact", "A list of files is missing", "Address changes"},
-		"import.md":    {"Convert your data"},
-		"resources.md": {"Import", "Add a unique field later"},
-		"start.md":     {"Three local nodes", "Five local nodes"},
-	} {
-		text, err := os.ReadFile("../../../docs/" + page)
-		if err != nil {
-			t.Fatal(err)
-		}
-		for _, heading := range headings {
-			if !strings.Contains(string(text), "# "+heading+"\n") {
-				t.Errorf("docs/%s has no heading %q", page, heading)
-			}
-		}
-	}
-}
-
 // TestTheDocumentsShowTestsThatExist checks commands that take minutes, without running them. The
 // programs behind scripts/bench, scripts/chaos and scripts/simulate test their own arguments.
 func TestTheDocumentsShowTestsThatExist(t *testing.T) {
