@@ -5,6 +5,7 @@ package kubernetes
 import (
 	"encoding/json"
 	"fmt"
+	"regexp"
 	"strings"
 	"testing"
 
@@ -104,22 +105,32 @@ func TestValuesReachTheObjects(t *testing.T) {
 	}
 }
 
-func TestTheChartsReadmeHasEveryValue(t *testing.T) {
+// A value without a default is shown as a comment, such as "# config: {ttl: 96h}".
+func TestValuesYAMLShowsEveryValue(t *testing.T) {
 	type schema struct{ Properties map[string]json.RawMessage }
-	readme := read(t, "../../deploy/helm/onced/README.md")
-	var walk func(name string, text []byte)
-	walk = func(name string, text []byte) {
-		var s schema
-		check(t, json.Unmarshal(text, &s))
-		if strings.Contains(readme, "`"+name+"` |") || strings.Contains(readme, "`"+name+"`, ") || name == "global" {
-			return
-		}
-		if len(s.Properties) == 0 {
-			t.Errorf("the chart's README.md has no row for %s", name)
-		}
-		for child, text := range s.Properties {
-			walk(strings.TrimPrefix(name+"."+child, "."), text)
+	values := regexp.MustCompile(`(?m)^( *)# ([a-zA-Z]+: )`).ReplaceAllString(read(t, "../../deploy/helm/onced/values.yaml"), "$1$2")
+	// Helm adds global, and gateway.serviceAccountName is in the schema only so that the chart can refuse it with advice.
+	shown, parent := map[string]bool{"global": true, "gateway.serviceAccountName": true}, ""
+	for _, m := range regexp.MustCompile(`(?m)^(  )?([a-zA-Z]+):`).FindAllStringSubmatch(values, -1) {
+		if m[1] == "" {
+			parent = m[2]
+			shown[parent] = true
+		} else {
+			shown[parent+"."+m[2]] = true
 		}
 	}
-	walk("", []byte(read(t, "../../deploy/helm/onced/values.schema.json")))
+	var chart schema
+	check(t, json.Unmarshal([]byte(read(t, "../../deploy/helm/onced/values.schema.json")), &chart))
+	for name, text := range chart.Properties {
+		var value schema
+		check(t, json.Unmarshal(text, &value))
+		if !shown[name] {
+			t.Errorf("values.yaml does not show %s", name)
+		}
+		for child := range value.Properties {
+			if !shown[name+"."+child] && name != "affinity" { // its fields are those of Kubernetes
+				t.Errorf("values.yaml does not show %s.%s", name, child)
+			}
+		}
+	}
 }
