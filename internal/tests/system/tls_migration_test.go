@@ -30,7 +30,7 @@ func TestTheMigrationToTLSFindsAClientThatKeepsItsPlainConnection(t *testing.T) 
 	c.start(0)
 	c.awaitReady()
 	token := strings.TrimSpace(c.must("token", "create", "shop", "--namespace", "default", "--tls", file))
-	application := &processes{t: t, nodes: c.nodes, scheme: "http"}
+	application := &processes{t: t, nodes: c.nodes, client: client, scheme: "http"}
 	inPlainText := func() {
 		if a := application.call(0, "GET", "/resources", "", "Authorization", "Bearer "+token); a.status != http.StatusOK {
 			t.Fatalf("the application got %d %s", a.status, a.body)
