@@ -219,10 +219,10 @@ var exceptions = []struct {
 	sentence string
 	applies  func(*scenario, *order, harm) bool
 }{
-	{"With a key of fewer than 20 characters, or with `renewed-token: run`, a retry in another scope [can run again]", func(s *scenario, o *order, h harm) bool {
+	{"Even on a payment route, a retry in another scope can run again if its key has fewer than 20 characters.", func(s *scenario, o *order, h harm) bool {
 		return h != notBooked && len(o.firstKey) < 20 && o.firstRoute().IsPayment() && (o.changedScope() || o.renewedInTokenScope()) && !s.followsKey(o)
 	}},
-	{"with `renewed-token: run`, a retry in another scope [can run again]", func(s *scenario, o *order, h harm) bool {
+	{"With `renewed-token: run`, a retry in another scope can run again.", func(s *scenario, o *order, h harm) bool {
 		return h != notBooked && o.met(func(rt *route) bool { return rt.RenewedToken == "run" }) && (o.changedScope() || o.renewedInTokenScope())
 	}},
 	{"Without `preset: payment`, a retry that gets another scope runs again.", func(s *scenario, o *order, h harm) bool {
@@ -231,7 +231,7 @@ var exceptions = []struct {
 	{"If the key scope changes between a cancellation and its delayed request, the request can still run.", func(_ *scenario, o *order, h harm) bool {
 		return h == chargedLate && (o.changedScope() || o.renewedInTokenScope())
 	}},
-	{"After a restore, retries are safe only under [three conditions](../runbook.md#restore-a-backup).", func(s *scenario, o *order, _ harm) bool {
+	{"After a restore, retries are safe only under [three conditions](../runbook.md#gateways-after-a-restore).", func(s *scenario, o *order, _ harm) bool {
 		return o.restored && (s.kind.ledger != "marked" || o.path == "/payouts" || o.changedScope() || o.met(func(rt *route) bool { return !rt.Settles() || !rt.Scope.Stable() }))
 	}},
 	{"But if `preset`, `canonical` or `ignore` has changed, the fingerprint may no longer match the ledger's row, and the gateway then records the error.", func(s *scenario, o *order, h harm) bool {
@@ -245,7 +245,7 @@ var exceptions = []struct {
 			return (s.kind.redirectsBuyers || o.fault == confirms) && slices.Contains(rt.NotRecorded, 303) && !rt.IsPayment() || o.gets500AfterCharge() && slices.Contains(rt.NotRecorded, 500) && !rt.IsPayment() || o.fault == providerFails && !rt.Settles() && !rt.IsPayment() && s.kind.ledger == "unmarked" && slices.Equal(rt.NotRecorded, []int{408})
 		})
 	}},
-	{"An interrupted charge is booked only if its route had `settle` when it ran, and still has it.", func(s *scenario, o *order, h harm) bool {
+	{"The gateway can finish an interrupted payment only if the route had `settle` when the payment began, and still has it.", func(s *scenario, o *order, h harm) bool {
 		return h == notBooked && (o.met(func(rt *route) bool { return !rt.Settles() }) || !s.configs[1].resolved.Settles())
 	}},
 	{"If the service does not mark its responses, a 500 after a charge is recorded unless `unknown` lists it.", func(s *scenario, o *order, h harm) bool {
@@ -255,7 +255,7 @@ var exceptions = []struct {
 		refused := o.fault == rejectsAfter || o.fault == expiresAfter || o.fault == forbidsAfter
 		return refused && (s.kind.ledger != "marked" || o.path == "/payouts" || o.met(func(rt *route) bool { return !rt.Settles() }))
 	}},
-	{"Without `caller-url`, or if `namespace` lacks `caller`, never respond with 401 or 403 after you have called the ledger.", func(_ *scenario, o *order, _ harm) bool {
+	{"Unless keys are scoped by `caller-url`, never respond with 401 or 403 after you have called the ledger.", func(_ *scenario, o *order, _ harm) bool {
 		return (o.fault == expiresAfter || o.fault == forbidsAfter) && !o.firstRoute().Scope.Has(config.CallerNamespace)
 	}},
 	{"If you add a header to `settle-repeat`, keys that are already blocked may lack its value, so their outcome checks stop.", func(s *scenario, o *order, h harm) bool {
