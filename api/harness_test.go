@@ -16,10 +16,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/onced/onced/cert"
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/cert"
 )
 
 var _ Cluster = (*cluster.Node)(nil)

@@ -9,9 +9,9 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/onced/onced/cert"
 	"github.com/onced/onced/cluster/logstore"
 	"github.com/onced/onced/cluster/peer"
+	"github.com/onced/onced/internal/cert"
 	"github.com/onced/onced/internal/config"
 )
 

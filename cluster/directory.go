@@ -15,11 +15,11 @@ import (
 	"github.com/hashicorp/go-hclog"
 	"github.com/hashicorp/raft"
 
-	"github.com/onced/onced/cluster/durable"
 	"github.com/onced/onced/cluster/logstore"
 	"github.com/onced/onced/cluster/peer"
 	"github.com/onced/onced/cluster/raftfix"
 	"github.com/onced/onced/cluster/state"
+	"github.com/onced/onced/internal/durable"
 )
 
 const (

@@ -7,10 +7,10 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/onced/onced/cluster/loglimit"
 	"github.com/onced/onced/cluster/peer"
 	"github.com/onced/onced/cluster/state"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/loglimit"
 )
 
 // checkInterval is how often a node looks for occasional work, such as records to expire.

@@ -8,9 +8,9 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/onced/onced/cluster/election"
-	"github.com/onced/onced/cluster/loglimit"
 	"github.com/onced/onced/cluster/peer"
 	"github.com/onced/onced/cluster/rpc"
+	"github.com/onced/onced/internal/loglimit"
 )
 
 // failover replaces a lost leader sooner than raft would. Package election makes the decisions, and

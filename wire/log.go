@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/onced/onced/cluster/loglimit"
+	"github.com/onced/onced/internal/loglimit"
 )
 
 // Access has the fields of every line of the access log. A line never has a request's path, query, key,

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/onced/onced/cert"
+	"github.com/onced/onced/internal/cert"
 	"github.com/onced/onced/internal/tests/scheduler"
 )
 

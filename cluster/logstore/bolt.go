@@ -12,7 +12,7 @@ import (
 	"go.etcd.io/bbolt"
 	bbolterrors "go.etcd.io/bbolt/errors"
 
-	"github.com/onced/onced/cluster/durable"
+	"github.com/onced/onced/internal/durable"
 )
 
 // openBolt opens a file of raft-boltdb, or creates it.

@@ -11,7 +11,7 @@ import (
 
 	"github.com/hashicorp/raft-wal/segment"
 
-	"github.com/onced/onced/cluster/durable"
+	"github.com/onced/onced/internal/durable"
 )
 
 // The directory of a log has these files, and the mark. The mark is a small file with the last

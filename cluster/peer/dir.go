@@ -16,7 +16,7 @@ import (
 	"sync"
 	"syscall"
 
-	"github.com/onced/onced/cluster/durable"
+	"github.com/onced/onced/internal/durable"
 )
 
 const (

@@ -13,8 +13,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/onced/onced/cert"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/cert"
 	"github.com/onced/onced/internal/tests/eventually"
 )
 

@@ -6,7 +6,7 @@ import (
 	"log/slog"
 	"net"
 
-	"github.com/onced/onced/cert"
+	"github.com/onced/onced/internal/cert"
 )
 
 // If a node has certificates, its connections with peers use TLS. All nodes of a cluster have the same

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/onced/onced/cert"
+	"github.com/onced/onced/internal/cert"
 )
 
 // clusterFile creates a cluster file, and returns its path.

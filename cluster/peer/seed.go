@@ -10,7 +10,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/onced/onced/cluster/durable"
+	"github.com/onced/onced/internal/durable"
 )
 
 // `onced restore` fills the data directory of each node of a new cluster from a backup. The SHA-256

@@ -8,7 +8,7 @@ import (
 
 	"github.com/hashicorp/go-hclog"
 
-	"github.com/onced/onced/cluster/loglimit"
+	"github.com/onced/onced/internal/loglimit"
 )
 
 const repeatAfter = 30 * time.Second

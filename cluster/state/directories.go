@@ -9,8 +9,8 @@ import (
 	"io"
 	"os"
 
-	"github.com/onced/onced/cluster/durable"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/durable"
 )
 
 // directories implements Disk with real files. Each store is a Pebble database in a directory.

@@ -13,7 +13,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"github.com/onced/onced/cluster/durable"
+	"github.com/onced/onced/internal/durable"
 )
 
 // A snapshot is sent as a stream of the files in its store:

@@ -12,8 +12,8 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/onced/onced/cert"
 	"github.com/onced/onced/cluster/status"
+	"github.com/onced/onced/internal/cert"
 	"github.com/onced/onced/wire"
 )
 

@@ -5,8 +5,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/onced/onced/cert"
 	"github.com/onced/onced/gateway"
+	"github.com/onced/onced/internal/cert"
 )
 
 // fileCheck is the flag --read-files of `onced config print` and `onced config gateway`. It is off by

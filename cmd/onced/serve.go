@@ -15,12 +15,12 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"github.com/onced/onced/api"
-	"github.com/onced/onced/cert"
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/cluster/peer"
 	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/cert"
 	"github.com/onced/onced/internal/config"
 	"github.com/onced/onced/internal/link"
 	"github.com/onced/onced/internal/logging"

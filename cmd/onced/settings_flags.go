@@ -11,11 +11,11 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/onced/onced/api"
-	"github.com/onced/onced/cert"
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/gateway"
 	routeconfig "github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/internal/cert"
 	"github.com/onced/onced/internal/config"
 	"github.com/onced/onced/wire"
 )

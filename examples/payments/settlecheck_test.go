@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/onced/onced/internal/settlecheck"
+	"github.com/onced/onced/gateway/settlecheck"
 	"github.com/onced/onced/internal/tests/virtual"
 )
 

@@ -33,9 +33,9 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/onced/onced/cluster/loglimit"
 	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/gateway/upstream"
+	"github.com/onced/onced/internal/loglimit"
 	"github.com/onced/onced/internal/pool"
 	"github.com/onced/onced/internal/rules"
 	"github.com/onced/onced/wire"

@@ -14,8 +14,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/onced/onced/cert"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/cert"
 	"github.com/onced/onced/internal/engine"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"

@@ -17,8 +17,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 
-	"github.com/onced/onced/cert"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/cert"
 	"github.com/onced/onced/internal/link"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"

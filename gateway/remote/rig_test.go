@@ -11,10 +11,10 @@ import (
 	"time"
 
 	"github.com/onced/onced/api"
-	"github.com/onced/onced/cert"
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway"
+	"github.com/onced/onced/internal/cert"
 	"github.com/onced/onced/internal/link"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/inprocess"

@@ -15,28 +15,28 @@ import (
 const module = "github.com/onced/onced/"
 
 // belowGateway is what every package in gateway/ may import from outside that directory.
-const belowGateway = " wire cluster cluster/status fsm cert internal/rules internal/engine internal/pool internal/config internal/hosts internal/input internal/link"
+const belowGateway = " internal/loglimit wire cluster cluster/status fsm internal/cert internal/rules internal/engine internal/pool internal/config internal/hosts internal/input internal/link"
 
 // mayImport has a row for each layer, with the other layers that it may import. A package belongs to the
-// nearest directory that has a row: cluster/state belongs to cluster, and cluster/durable is a layer of its own.
+// nearest directory that has a row: cluster/state belongs to cluster, and internal/durable is a layer of its own.
 // A row may also name one package of a layer. Every test may also import internal/tests.
 var mayImport = map[string]struct{ code, tests string }{
-	"cmd/onced": {code: "cmd/onced/internal/ctl cmd/onced/internal/console api gateway gateway/config gateway/remote wire cluster cluster/status fsm cert " +
+	"cmd/onced": {code: "internal/loglimit cmd/onced/internal/ctl cmd/onced/internal/console api gateway gateway/config gateway/remote wire cluster cluster/status fsm internal/cert " +
 		"internal/config internal/engine internal/input internal/link internal/logging internal/rules internal/timers", tests: "gateway/identity internal/shed"},
-	"cmd/onced/internal/ctl": {code: "cmd/onced/internal/importer cmd/onced/internal/console api gateway wire cluster cluster/status cluster/durable fsm cert client " +
-		"internal/engine internal/input internal/rules internal/settlecheck"},
+	"cmd/onced/internal/ctl": {code: "cmd/onced/internal/importer cmd/onced/internal/console api gateway wire cluster cluster/status internal/durable fsm internal/cert client " +
+		"internal/engine internal/input internal/rules gateway/settlecheck"},
 	"cmd/onced/internal/importer": {code: "client wire internal/jsonbody internal/link internal/rules", tests: "api cluster"},
 	"cmd/onced/internal/console":  {},
 
-	"api":             {code: "wire cluster cluster/status fsm cert internal/jsonbody internal/rules internal/link internal/shed"},
-	"wire":            {code: "cluster fsm cert internal/rules internal/link internal/shed internal/yield"},
-	"cluster":         {code: "fsm cert cluster/clock cluster/durable cluster/rpc cluster/status internal/config internal/hosts internal/frames internal/jsonbody internal/shed"},
-	"cluster/clock":   {},
-	"cluster/durable": {},
-	"cluster/rpc":     {code: "cluster/raftfix fsm internal/frames"},
-	"cluster/status":  {code: "fsm"},
-	"cert":            {code: "cluster/durable internal/input"},
-	"fsm":             {code: "internal/yield"},
+	"api":              {code: "internal/loglimit wire cluster cluster/status fsm internal/cert internal/jsonbody internal/rules internal/link internal/shed"},
+	"wire":             {code: "internal/loglimit cluster fsm internal/cert internal/rules internal/link internal/shed internal/yield"},
+	"cluster":          {code: "internal/loglimit fsm internal/cert cluster/clock internal/durable cluster/rpc cluster/status internal/config internal/hosts internal/frames internal/jsonbody internal/shed"},
+	"cluster/clock":    {},
+	"internal/durable": {},
+	"cluster/rpc":      {code: "cluster/raftfix fsm internal/frames"},
+	"cluster/status":   {code: "fsm"},
+	"internal/cert":    {code: "internal/durable internal/input"},
+	"fsm":              {code: "internal/yield"},
 
 	"gateway":          {code: "gateway/caller gateway/upstream gateway/identity gateway/config" + belowGateway, tests: "api internal/shed"},
 	"gateway/caller":   {code: "gateway/upstream gateway/identity gateway/config" + belowGateway},
@@ -47,24 +47,25 @@ var mayImport = map[string]struct{ code, tests string }{
 
 	"client":   {code: "internal/rules internal/engine internal/hosts internal/input internal/link", tests: "api wire cluster"},
 	"clients":  {code: "client wire internal/rules"},
-	"examples": {code: "client", tests: "internal/settlecheck"},
-	"tools":    {code: "api gateway gateway/config gateway/remote wire cluster cluster/status fsm cert client internal/jsonbody internal/rules internal/timers internal/tests"},
+	"examples": {code: "client", tests: "gateway/settlecheck"},
+	"tools":    {code: "api gateway gateway/config gateway/remote wire cluster cluster/status fsm internal/cert client internal/jsonbody internal/rules internal/timers internal/tests"},
 
-	"internal/config":      {},
-	"internal/engine":      {code: "internal/rules"},
-	"internal/frames":      {},
-	"internal/hosts":       {},
-	"internal/input":       {},
-	"internal/jsonbody":    {tests: "internal/rules"},
-	"internal/link":        {code: "internal/frames internal/rules"},
-	"internal/logging":     {tests: "fsm"},
-	"internal/pool":        {code: "internal/hosts"},
-	"internal/rules":       {},
-	"internal/settlecheck": {code: "wire fsm internal/engine internal/rules"},
-	"internal/shed":        {},
-	"internal/timers":      {},
-	"internal/yield":       {},
-	"internal/tests":       {code: "api wire cluster cluster/status fsm internal/link", tests: "cert client internal/rules internal/shed internal/timers"}, // it starts nodes
+	"internal/config":     {},
+	"internal/engine":     {code: "internal/rules"},
+	"internal/frames":     {},
+	"internal/hosts":      {},
+	"internal/input":      {},
+	"internal/jsonbody":   {tests: "internal/rules"},
+	"internal/link":       {code: "internal/frames internal/rules"},
+	"internal/loglimit":   {},
+	"internal/logging":    {tests: "fsm"},
+	"internal/pool":       {code: "internal/hosts"},
+	"internal/rules":      {},
+	"gateway/settlecheck": {code: "wire fsm internal/engine internal/rules"},
+	"internal/shed":       {},
+	"internal/timers":     {},
+	"internal/yield":      {},
+	"internal/tests":      {code: "api wire cluster cluster/status fsm internal/link", tests: "internal/cert client internal/rules internal/shed internal/timers"}, // it starts nodes
 }
 
 // layerOf returns the layer of a directory, or "." if it has none.

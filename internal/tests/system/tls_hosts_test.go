@@ -8,7 +8,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/onced/onced/cert"
+	"github.com/onced/onced/internal/cert"
 	"github.com/onced/onced/internal/tests/eventually"
 )
 

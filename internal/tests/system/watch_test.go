@@ -81,7 +81,7 @@ func TestTheMetricsAreThoseOfTheManual(t *testing.T) {
 	shown["onced_gateways"], shown["onced_token_ends_seconds"] = true, true                                         // they need a gateway and a token, as in their own tests
 	shown["onced_unique_field"], shown["onced_unique_indexed"], shown["onced_unique_duplicates"] = true, true, true // and these a unique field
 	// Only gateways, and nodes with TLS, have these.
-	for _, dir := range []string{"gateway", "gateway/remote", "cert"} {
+	for _, dir := range []string{"gateway", "gateway/remote", "internal/cert"} {
 		var source []byte
 		files, _ := filepath.Glob("../../../" + dir + "/*.go")
 		for _, name := range files {

@@ -22,7 +22,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/onced/onced/cert"
+	"github.com/onced/onced/internal/cert"
 	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/internal/tests/netns"
 	"github.com/onced/onced/tools/chaos/disk"

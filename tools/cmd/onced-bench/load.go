@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 
-	"github.com/onced/onced/cert"
+	"github.com/onced/onced/internal/cert"
 )
 
 // loadCommand drives a running cluster.

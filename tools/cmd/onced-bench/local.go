@@ -11,7 +11,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/onced/onced/cert"
+	"github.com/onced/onced/internal/cert"
 	"github.com/onced/onced/tools/internal/product"
 )
 

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/onced/onced/cert"
+	"github.com/onced/onced/internal/cert"
 	"github.com/onced/onced/tools/chaos/history"
 	"github.com/onced/onced/tools/chaos/load"
 )

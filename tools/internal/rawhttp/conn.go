@@ -15,7 +15,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/onced/onced/cert"
+	"github.com/onced/onced/internal/cert"
 )
 
 const (

@@ -15,7 +15,7 @@ import (
 	"testing/iotest"
 	"time"
 
-	"github.com/onced/onced/cert"
+	"github.com/onced/onced/internal/cert"
 	"github.com/onced/onced/internal/tests/loopback"
 )
 

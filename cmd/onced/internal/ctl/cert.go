@@ -6,9 +6,9 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/onced/onced/cert"
 	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/cmd/onced/internal/console"
+	"github.com/onced/onced/internal/cert"
 )
 
 // CertCmd has the commands for the cluster file: the certificate authority of a cluster, with its

@@ -12,8 +12,8 @@ import (
 
 	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/gateway"
+	"github.com/onced/onced/gateway/settlecheck"
 	"github.com/onced/onced/internal/input"
-	"github.com/onced/onced/internal/settlecheck"
 )
 
 // SettleCmd has the commands for developers of a service. If a request gets no answer, its outcome

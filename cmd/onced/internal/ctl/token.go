@@ -13,9 +13,9 @@ import (
 	"strings"
 
 	"github.com/onced/onced/api"
-	"github.com/onced/onced/cert"
 	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/cmd/onced/internal/console"
+	"github.com/onced/onced/internal/cert"
 )
 
 // TokenCmd has the commands for tokens, with which callers prove their role and namespace.

@@ -11,7 +11,7 @@ import (
 	"strconv"
 	"syscall"
 
-	"github.com/onced/onced/cluster/durable"
+	"github.com/onced/onced/internal/durable"
 	"github.com/onced/onced/internal/input"
 )
 
