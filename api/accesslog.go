@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/wire"
 )
 
@@ -54,10 +54,10 @@ func (x *exchange) outcome() string {
 	case fsm.Code_REPLAY:
 		return "replayed"
 	case fsm.Code_SAME_REQUEST:
-		return rules.SameRequest.Slug
+		return protocol.SameRequest.Slug
 	}
 	if x.decided != nil { // a gateway gets a refusal as the outcome of its command, with the status 200
-		if p, ok := errors.AsType[*rules.Problem](wire.ProblemOfOutcome(x.decided)); ok {
+		if p, ok := errors.AsType[*protocol.Problem](wire.ProblemOfOutcome(x.decided)); ok {
 			return p.Slug
 		}
 	}

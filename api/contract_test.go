@@ -11,7 +11,7 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/wire"
 )
 
@@ -312,7 +312,7 @@ func TestARecordWhoseBodyWasNotKeptIsGone(t *testing.T) {
 	response.Body, response.BodyDropped = nil, true
 	kept, err := wire.AnswerOf(&fsm.Outcome{Code: fsm.Code_REPLAY, Record: &fsm.Record{Response: response}})
 	if err == nil {
-		err = kept.Send(httptest.NewRecorder(), httptest.NewRequest("POST", "/create", nil), "k", rules.Pages{})
+		err = kept.Send(httptest.NewRecorder(), httptest.NewRequest("POST", "/create", nil), "k", protocol.Pages{})
 	}
 	w := httptest.NewRecorder()
 	wire.ProblemOf(err).Write(w)

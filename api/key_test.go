@@ -9,7 +9,7 @@ import (
 
 	"github.com/gorilla/mux"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 func TestOnlyTheExactHeaderNameIsTheKey(t *testing.T) {
@@ -73,7 +73,7 @@ func FuzzPathKey(f *testing.F) {
 	f.Fuzz(func(t *testing.T, segment string) {
 		key, err := pathKey(segment)
 		if err != nil {
-			if !errors.Is(err, rules.KeyInvalid) {
+			if !errors.Is(err, protocol.KeyInvalid) {
 				t.Fatalf("error %v", err)
 			}
 			return

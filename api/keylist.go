@@ -10,7 +10,7 @@ import (
 	"strings"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/wire"
 )
 
@@ -108,7 +108,7 @@ func (s *server) findKey(x *exchange, key string, limit int) error {
 		return err
 	}
 	var sought fsm.Sought
-	sought.Keys, sought.AfterCaller = rules.StoredForms(key) // gateway and middleware may store it in other forms
+	sought.Keys, sought.AfterCaller = protocol.StoredForms(key) // gateway and middleware may store it in other forms
 	if operationOrHash.MatchString(key) {
 		sought.Operation = key
 	}

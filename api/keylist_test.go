@@ -8,7 +8,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // listed returns the keys of a page, and where the next one begins.
@@ -83,16 +83,16 @@ func TestAKeyIsFoundInAllNamespaces(t *testing.T) {
 
 func TestAKeyIsFoundByWhatPeopleHaveOfIt(t *testing.T) {
 	s := newService(t)
-	long := strings.Repeat("k", rules.MaxKey)
-	ann, bob, hashed := rules.MiddlewareKey("ann", "k"), rules.MiddlewareKey("bob", "k"), rules.HashedKey("order 7")
-	for _, key := range []string{ann, bob, hashed, rules.MiddlewareKey("ann", long), rules.MiddlewareKey("ann", "a.k"), "a.k"} {
+	long := strings.Repeat("k", protocol.MaxKey)
+	ann, bob, hashed := protocol.MiddlewareKey("ann", "k"), protocol.MiddlewareKey("bob", "k"), protocol.HashedKey("order 7")
+	for _, key := range []string{ann, bob, hashed, protocol.MiddlewareKey("ann", long), protocol.MiddlewareKey("ann", "a.k"), "a.k"} {
 		s.failedInGateway("shop", key)
 	}
 	s.wantsListed("all_namespaces=true&key=k", "shop "+min(ann, bob), "shop "+max(ann, bob))
-	s.wantsListed("all_namespaces=true&key=%22a.k%22", "shop "+min("a.k", rules.MiddlewareKey("ann", "a.k")), "shop "+max("a.k", rules.MiddlewareKey("ann", "a.k")))
+	s.wantsListed("all_namespaces=true&key=%22a.k%22", "shop "+min("a.k", protocol.MiddlewareKey("ann", "a.k")), "shop "+max("a.k", protocol.MiddlewareKey("ann", "a.k")))
 	_, next := s.listed("all_namespaces=true&key=k&limit=1")
 	s.wantsListed("all_namespaces=true&key=k&after="+url.QueryEscape(next), "shop "+max(ann, bob))
-	s.wantsListed("all_namespaces=true&key="+long, "shop "+rules.MiddlewareKey("ann", long))
+	s.wantsListed("all_namespaces=true&key="+long, "shop "+protocol.MiddlewareKey("ann", long))
 	stored := fsm.Key{Namespace: "shop", Key: hashed}
 	for _, known := range []string{"order+7", stored.Hash(), stored.Operation()} {
 		s.wantsListed("all_namespaces=true&key="+known, "shop "+hashed)

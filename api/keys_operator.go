@@ -5,7 +5,7 @@ import (
 	"fmt"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/wire"
 )
 
@@ -24,15 +24,15 @@ func (s *server) resolve(x *exchange) error {
 		return err
 	}
 	if c.Retry == (c.Response != nil) {
-		return rules.BadRequest.With(`send either "response" or "retry": true`)
+		return protocol.BadRequest.With(`send either "response" or "retry": true`)
 	}
 	fenceSent := c.Fence != 0
 	if err := s.fillFence(x, c); err != nil {
 		return err
 	}
 	record, err := s.write(x, c)
-	if !fenceSent && errors.Is(err, rules.StaleFence) {
-		return rules.StaleFence.With("the key is completed, or changed just now: nothing was changed. `onced key forget` removes a completed key, and a retry then runs again")
+	if !fenceSent && errors.Is(err, protocol.StaleFence) {
+		return protocol.StaleFence.With("the key is completed, or changed just now: nothing was changed. `onced key forget` removes a completed key, and a retry then runs again")
 	}
 	if err != nil {
 		return err
@@ -69,7 +69,7 @@ func (s *server) erase(x *exchange) error {
 // forgetKey serves DELETE /v1/keys/{key}. It removes the record, so a retry runs again.
 func (s *server) forgetKey(x *exchange) error {
 	if x.r.ContentLength != 0 {
-		return rules.BadRequest.With("a DELETE has no body: send the fence as ?fence=")
+		return protocol.BadRequest.With("a DELETE has no body: send the fence as ?fence=")
 	}
 	c := &fsm.Command{Kind: fsm.Kind_FORGET, Namespace: x.namespace, Key: x.key}
 	var err error

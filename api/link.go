@@ -4,7 +4,7 @@ import (
 	"net/http"
 
 	"github.com/onced/onced/internal/link"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/wire"
 )
 
@@ -33,7 +33,7 @@ func (rt *route) methodFor(r *http.Request) (method, bool) {
 }
 
 func (s *server) linkForCreates(x *exchange) error {
-	if !link.Accept(x.ResponseWriter, x.r, rules.ReplayedHeader, "Retry-After") { // the node is stopping
+	if !link.Accept(x.ResponseWriter, x.r, protocol.ReplayedHeader, "Retry-After") { // the node is stopping
 		x.Header().Set("Allow", http.MethodPost)
 		return wire.MethodNotAllowed
 	}

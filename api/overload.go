@@ -2,7 +2,7 @@ package api
 
 import (
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // This file has the refusals of a node that gets too many requests. Package shed decides when it is overloaded.
@@ -20,7 +20,7 @@ func (s *server) checkInFlight(x *exchange, mayBeNewKey bool) error {
 	case excess <= s.cfg.NewKeys.Waiting():
 		return nil
 	}
-	return rules.Overloaded
+	return protocol.Overloaded
 }
 
 // refuseIfLate refuses a late create or claim, unless this node knows its key.

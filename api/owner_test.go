@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // TestAResponseThatIsTooLargeIsRecordedWithoutItsBody: so the owner of a claim can prevent a second
@@ -51,7 +51,7 @@ func TestHeadersThatWouldTakeMuchMemoryAreRefused(t *testing.T) {
 	links := func(n int, value string) string {
 		return `{"fence":1,"response":{"status":200,"headers":{"Link":["` + value + strings.Repeat(`","`+value, n-1) + `"]}}}`
 	}
-	s.post("complete", links(rules.MaxHeaders+1, "")).wantsProblem(400, "bad-request")
-	s.post("complete", links(2, strings.Repeat("x", rules.MaxHeaderBytes/2))).wantsProblem(400, "bad-request")
-	s.post("complete", links(rules.MaxHeaders, "x")).wants(200)
+	s.post("complete", links(protocol.MaxHeaders+1, "")).wantsProblem(400, "bad-request")
+	s.post("complete", links(2, strings.Repeat("x", protocol.MaxHeaderBytes/2))).wantsProblem(400, "bad-request")
+	s.post("complete", links(protocol.MaxHeaders, "x")).wants(200)
 }

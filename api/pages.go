@@ -7,7 +7,7 @@ import (
 	"net/http"
 	"strings"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // This file has the routes that need no token: the web page, the OpenAPI document, and the probes.
@@ -80,7 +80,7 @@ func (s *server) readyz(x *exchange) error {
 func (s *server) checkReady(x *exchange) bool {
 	err := s.cluster.Ready()
 	if err != nil {
-		x.sendProblem(rules.Unavailable.With(err.Error()))
+		x.sendProblem(protocol.Unavailable.With(err.Error()))
 	}
 	return err == nil
 }

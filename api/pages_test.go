@@ -61,7 +61,7 @@ func hasParameter(doc *openapi3.T, path, method, name string) bool {
 
 func TestTheDocumentNamesEveryProblem(t *testing.T) {
 	var slugs [][]string
-	for _, file := range []string{"../wire/problem.go", "../internal/rules/problem.go"} {
+	for _, file := range []string{"../wire/problem.go", "../internal/protocol/problem.go"} {
 		source, err := os.ReadFile(file)
 		if err != nil {
 			t.Fatal(err)

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/onced/onced/internal/engine"
+	"github.com/onced/onced/internal/holder"
 )
 
 // chooser decides in which order a call asks the nodes. It sends nothing: each try reports what happened.
@@ -38,7 +38,7 @@ const avoidFor, longestAvoid = 5 * time.Second, 5 * time.Minute
 // standing is what the chooser knows about a node. Nothing else uses it.
 type standing struct {
 	state      nodeState
-	backoff    engine.Outage
+	backoff    holder.Outage
 	answeredAt int64 // in Unix nanoseconds
 	misses     int   // of deadlines (standsOut)
 	missedAt   time.Time

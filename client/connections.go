@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/onced/onced/internal/hosts"
+	"github.com/onced/onced/internal/dnscache"
 )
 
 // This file opens and closes the connections to the nodes. Each node has a pool of its own, so that
@@ -21,7 +21,7 @@ var dialNode = (&net.Dialer{KeepAlive: 15 * time.Second}).DialContext
 // These remember each node's IP addresses, for when its name cannot be looked up. Docker gives the
 // address of a removed container to the next one, which may belong to another cluster. Only TLS would
 // notice that, so without TLS an address ends with its name.
-var tlsAddresses, plainAddresses = &hosts.Cache{}, &hosts.Cache{Unproven: true, Patient: true}
+var tlsAddresses, plainAddresses = &dnscache.Cache{}, &dnscache.Cache{Unproven: true, Patient: true}
 
 // newNode returns the node with the URL base. Its requests follow no redirects: a write must not go
 // to a server that we did not choose.

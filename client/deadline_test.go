@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/onced/onced/client"
-	"github.com/onced/onced/internal/engine"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/holder"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // behavior is what a request to one address gets. It is also a user's transport.
@@ -27,7 +27,7 @@ func (b behavior) RoundTrip(r *http.Request) (*http.Response, error) { return b(
 // after delays b.
 func (b behavior) after(d time.Duration) behavior {
 	return func(r *http.Request) (*http.Response, error) {
-		if !engine.Sleep(r.Context(), d) {
+		if !holder.Sleep(r.Context(), d) {
 			return nil, r.Context().Err()
 		}
 		return b(r)
@@ -62,7 +62,7 @@ var (
 	workingNode     = responding(204, "")
 	killedNode      = failingWith(syscall.ECONNREFUSED)
 	hungNode        = workingNode.after(time.Hour)
-	partitionedNode = responding(503, unavailableBody, rules.CutOffHeader+": true").after(time.Second).except("/livez", workingNode)
+	partitionedNode = responding(503, unavailableBody, protocol.CutOffHeader+": true").after(time.Second).except("/livez", workingNode)
 )
 
 // trio is a client of three addresses, for a test in virtual time.

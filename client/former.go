@@ -6,7 +6,7 @@ import (
 	"net/http"
 	"slices"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // This file finds the records that the middleware of release 0.1.0 stored, so that their retries do
@@ -21,7 +21,7 @@ func formerKeyOf(namespace, asSent, key string) string {
 	if asSent == "" || asSent == namespace {
 		return ""
 	}
-	return rules.MiddlewareKey(asSent, key)
+	return protocol.MiddlewareKey(asSent, key)
 }
 
 // formerFingerprint returns the fingerprint that release 0.1.0 gave a request.
@@ -51,19 +51,19 @@ func (t *task) formerRecord(ctx context.Context) (*Record, error) {
 }
 
 // replayFormer returns what a claim of t.formerKey would get, or nil and nil if the request may run.
-func (t *task) replayFormer(ctx context.Context) (*rules.Answer, error) {
+func (t *task) replayFormer(ctx context.Context) (*protocol.Answer, error) {
 	record, err := t.formerRecord(ctx)
 	switch {
 	case record == nil:
 		return nil, err
 	case record.State != Cancelled && record.Fingerprint != t.opts.Fingerprint && !slices.Contains(t.otherFingerprints(), record.Fingerprint):
-		return nil, newError(ErrKeyReused, rules.KeyReused.Title)
+		return nil, newError(ErrKeyReused, protocol.KeyReused.Title)
 	case record.Response != nil:
 		return t.c.replayOf(record), nil
 	case record.State == Claimed:
-		return nil, newError(ErrInProgress, rules.InProgress.Title)
+		return nil, newError(ErrInProgress, protocol.InProgress.Title)
 	case record.OnLapse == Block:
-		return nil, newError(ErrOutcomeUnknown, rules.OutcomeUnknown.Title)
+		return nil, newError(ErrOutcomeUnknown, protocol.OutcomeUnknown.Title)
 	}
 	return nil, nil
 }

@@ -6,7 +6,7 @@ import (
 	"net/http"
 	"time"
 
-	"github.com/onced/onced/internal/engine"
+	"github.com/onced/onced/internal/holder"
 )
 
 // This file tells a node that hangs from one that is slow. A short timeout cannot do that: on a slow
@@ -34,7 +34,7 @@ var errHangs = errors.New("it hangs: other nodes respond to /livez, and it does 
 // watch calls giveUp if n hangs before ctx ends.
 func (c *Client) watch(ctx context.Context, n *node, giveUp context.CancelCauseFunc) {
 	for !c.hangs(n) {
-		if !engine.Sleep(ctx, probeAfter/2) {
+		if !holder.Sleep(ctx, probeAfter/2) {
 			return
 		}
 	}
@@ -65,7 +65,7 @@ func (c *Client) check(n *node) bool {
 		c.probe(ctx, n) // a refused connection ends the check too: a node that shuts down finishes its calls
 		cancel()
 	}()
-	if !engine.Sleep(ctx, headStart) {
+	if !holder.Sleep(ctx, headStart) {
 		return false
 	}
 	responded := make(chan struct{}, len(c.nodes))

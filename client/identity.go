@@ -13,7 +13,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // To the middleware, a request is a retry of another one if three things are the same: the key that
@@ -30,7 +30,7 @@ import (
 // Namespace is this function, the middleware refuses their keys that are not random, such as order-1.
 func AuthorizationNamespace(r *http.Request) (string, error) {
 	if lines := r.Header.Values("Authorization"); slices.ContainsFunc(lines, func(s string) bool { return s != "" }) {
-		d := rules.NewDigest()
+		d := protocol.NewDigest()
 		for _, line := range lines {
 			d.Add([]byte(line))
 		}
@@ -68,16 +68,16 @@ func (m *middleware) namespaceOf(r *http.Request) (namespace, asSent string) {
 	}
 	asSent = ask(r)
 	lines := r.Header["Authorization"]
-	if len(lines) != 1 || rules.Credential(lines[0]) == lines[0] {
+	if len(lines) != 1 || protocol.Credential(lines[0]) == lines[0] {
 		return asSent, asSent
 	}
 	usual := *r
 	usual.Header = r.Header.Clone()
-	usual.Header.Set("Authorization", rules.Credential(lines[0]))
+	usual.Header.Set("Authorization", protocol.Credential(lines[0]))
 	return cmp.Or(ask(&usual), asSent), asSent
 }
 
-func hashHex(s string) string { return rules.HashHex(s, sha256.Size) }
+func hashHex(s string) string { return protocol.HashHex(s, sha256.Size) }
 
 // RequestFingerprint is the default of MiddlewareConfig.Fingerprint. Two requests are the same if
 // they have the same method, path, query, media type and body. The order of query names does not
@@ -86,7 +86,7 @@ func hashHex(s string) string { return rules.HashHex(s, sha256.Size) }
 func RequestFingerprint(r *http.Request, body []byte) string {
 	media := r.Header.Get("Content-Type")
 	if name, parameters, err := mime.ParseMediaType(media); err == nil {
-		if sum, ok := rules.DigestOfParts(name, parameters["boundary"], body); ok {
+		if sum, ok := protocol.DigestOfParts(name, parameters["boundary"], body); ok {
 			delete(parameters, "boundary")
 			// "parts" keeps this apart from a plain body whose bytes happen to equal sum.
 			return fingerprintOf(r, mediaType(mime.FormatMediaType(name, parameters)), sum, []byte("parts"))
@@ -105,14 +105,14 @@ func (m *middleware) fingerprint(r *http.Request, body []byte) string {
 
 // sameOf returns what the cluster needs to find a duplicate under another key. MiddlewareConfig.Same
 // names the purchase, such as "customer 7, order 12". Its hash includes the caller's namespace: in the
-// cluster, all callers share one, and their keys differ by a prefix (rules.MiddlewareKey).
+// cluster, all callers share one, and their keys differ by a prefix (protocol.MiddlewareKey).
 func (m *middleware) sameOf(r *http.Request, body []byte, namespace string) *Same {
 	if m.cfg.Same == nil {
 		return nil
 	}
 	s := &Same{Within: m.cfg.SameWithin, Refuse: m.cfg.RefuseSame, Allow: r.Header.Get("Onced-Allow-Same")}
 	if what := m.cfg.Same(r, body); what != "" {
-		s.Purchase = hex.EncodeToString(rules.NewDigest().Add([]byte(namespace)).Add([]byte(r.Method)).Add([]byte(sentPath(r))).Add([]byte(what)).Sum(nil))
+		s.Purchase = hex.EncodeToString(protocol.NewDigest().Add([]byte(namespace)).Add([]byte(r.Method)).Add([]byte(sentPath(r))).Add([]byte(what)).Sum(nil))
 	}
 	return s
 }
@@ -126,7 +126,7 @@ func sentPath(r *http.Request) string {
 }
 
 func fingerprintOf(r *http.Request, media string, content ...[]byte) string {
-	d := rules.NewDigest().Add([]byte(r.Method)).Add([]byte(sentPath(r)))
+	d := protocol.NewDigest().Add([]byte(r.Method)).Add([]byte(sentPath(r)))
 	pairs := queryPairs(r.URL.RawQuery)
 	d.Add(binary.BigEndian.AppendUint64(nil, uint64(len(pairs))))
 	for _, pair := range pairs {

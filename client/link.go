@@ -10,9 +10,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/onced/onced/internal/engine"
+	"github.com/onced/onced/internal/holder"
 	"github.com/onced/onced/internal/link"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // This file lets the creates for a node share one connection, a link (package link). The creates of
@@ -29,7 +29,7 @@ import (
 const (
 	createPath = "/create"
 	// linkIdle is how long a link stays unused before it closes, at least. It may take twice as long,
-	// which is still less than rules.IdleTimeout: a node must not close a link while a create is sent.
+	// which is still less than protocol.IdleTimeout: a node must not close a link while a create is sent.
 	linkIdle = 15 * time.Second
 	// linkOpenTimeout limits an upgrade. After one that failed, the next waits for linkRetryPause.
 	linkOpenTimeout, linkRetryPause = 5 * time.Second, 30 * time.Second
@@ -76,7 +76,7 @@ func (c *Client) sendOnLink(ctx context.Context, n *node, q *request, token stri
 	q.cutOff = a.CutOff
 	var header http.Header
 	if replayed, retryAfter, _ := strings.Cut(a.Headers, "\n"); replayed != "" || retryAfter != "" { // as in api/link.go
-		header = http.Header{rules.ReplayedHeader: {replayed}, "Retry-After": {retryAfter}}
+		header = http.Header{protocol.ReplayedHeader: {replayed}, "Retry-After": {retryAfter}}
 	}
 	answered, failed := c.answerOf(a.Status, header, a.Body)
 	// The address may lead to several nodes, so a new connection may do better. But handshakes would add to an overload.
@@ -114,12 +114,12 @@ func (c *Client) keepLink(ctx context.Context, n *node, l *nodeLink) {
 	defer n.retireLink(l)
 	open := c.openLink(ctx, n, l)
 	if open == nil {
-		engine.Sleep(ctx, linkRetryPause) // l stays in n.link, so that no other is opened
+		holder.Sleep(ctx, linkRetryPause) // l stays in n.link, so that no other is opened
 		return
 	}
 	defer open.Retire()
 	l.open.Store(open)
-	for engine.Sleep(ctx, c.linkIdle) {
+	for holder.Sleep(ctx, c.linkIdle) {
 		if !l.used.Swap(false) {
 			return
 		}

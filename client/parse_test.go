@@ -11,7 +11,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 func TestParseRetryAfter(t *testing.T) {
@@ -59,7 +59,7 @@ func FuzzCreated(f *testing.F) {
 		}
 	}
 	f.Fuzz(func(t *testing.T, before, data, after string) {
-		sent, err := rules.EncodeJSON(json.RawMessage(data))
+		sent, err := protocol.EncodeJSON(json.RawMessage(data))
 		if err != nil {
 			return
 		}
@@ -155,10 +155,10 @@ func FuzzEncodeResponse(f *testing.F) {
 func TestClusterKeys(t *testing.T) {
 	seen := map[string]string{}
 	long := strings.Repeat("k", 255)
-	hash43 := func(s string) string { return rules.MiddlewareKey(s, "")[:43] }
+	hash43 := func(s string) string { return protocol.MiddlewareKey(s, "")[:43] }
 	for _, namespace := range []string{"", "a", "b", "a.", long, "a\x00b", "default"} {
 		for _, key := range []string{"k", ".k", "#k", long, long[:211], long[:212], hash43(long), hash43(long[:212])} {
-			got := rules.MiddlewareKey(namespace, key)
+			got := protocol.MiddlewareKey(namespace, key)
 			if err := checkKey(got); err != nil {
 				t.Errorf("%q, %q: %v", namespace, key, err)
 			}
@@ -178,7 +178,7 @@ func FuzzClusterKey(f *testing.F) {
 		if checkKey(k1) != nil || checkKey(k2) != nil {
 			return
 		}
-		one, two := rules.MiddlewareKey(n1, k1), rules.MiddlewareKey(n2, k2)
+		one, two := protocol.MiddlewareKey(n1, k1), protocol.MiddlewareKey(n2, k2)
 		if err := checkKey(one); err != nil {
 			t.Fatal(err)
 		}

@@ -12,7 +12,7 @@ import (
 	"time"
 	"unicode/utf8"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // State is the state of a record.
@@ -99,16 +99,16 @@ func (r *Response) encode() (json.RawMessage, error) {
 		}
 	}
 	if r.BodyDropped {
-		return rules.EncodeJSON(out)
+		return protocol.EncodeJSON(out)
 	}
 	text, inBase64 := string(r.Body), base64.StdEncoding.EncodeToString(r.Body)
 	// Text that needs many escapes is shorter in base64.
-	if quoted, err := rules.EncodeJSON(text); err == nil && utf8.Valid(r.Body) && len(quoted) <= len(inBase64)+len(`""`) {
+	if quoted, err := protocol.EncodeJSON(text); err == nil && utf8.Valid(r.Body) && len(quoted) <= len(inBase64)+len(`""`) {
 		out.Body = &text
 	} else {
 		out.BodyBase64 = &inBase64
 	}
-	return rules.EncodeJSON(out)
+	return protocol.EncodeJSON(out)
 }
 
 func (b *responseBody) decode() (*Response, error) {
@@ -217,16 +217,16 @@ func notKept(status int) *Response {
 	if status >= 200 && status <= 599 {
 		return &Response{Status: status, BodyDropped: true}
 	}
-	return &Response{Status: http.StatusInternalServerError, Header: http.Header{"Content-Type": {rules.ProblemMedia}}, Body: rules.NotKept(status, "").ForCallers().JSON()}
+	return &Response{Status: http.StatusInternalServerError, Header: http.Header{"Content-Type": {protocol.ProblemMedia}}, Body: protocol.NotKept(status, "").ForCallers().JSON()}
 }
 
 // answer returns the recorded answer. A response that could not be kept may be recorded as the
 // problem response-not-kept: by notKept with status 500, and by clients up to release 0.3.0 with 410.
 // answer turns such a problem back into the original status, with a dropped body.
-func (r *ClaimResult) answer() *rules.Answer {
+func (r *ClaimResult) answer() *protocol.Answer {
 	response := r.Record.Response
-	a := &rules.Answer{Status: response.Status, Header: response.Header, Body: response.Body, Dropped: response.BodyDropped, Digest: response.Digest, Left: r.Remaining, Replayed: r.replayed}
-	mayBeNotKept := (a.Status == http.StatusGone || a.Status == http.StatusInternalServerError) && a.Header.Get("Content-Type") == rules.ProblemMedia
+	a := &protocol.Answer{Status: response.Status, Header: response.Header, Body: response.Body, Dropped: response.BodyDropped, Digest: response.Digest, Left: r.Remaining, Replayed: r.replayed}
+	mayBeNotKept := (a.Status == http.StatusGone || a.Status == http.StatusInternalServerError) && a.Header.Get("Content-Type") == protocol.ProblemMedia
 	var body problemBody
 	if mayBeNotKept && json.Unmarshal(a.Body, &body) == nil && body.Code() == ErrResponseNotKept {
 		a.Status, a.Dropped, a.Digest = body.OriginalStatus, true, body.OriginalDigest
@@ -235,6 +235,6 @@ func (r *ClaimResult) answer() *rules.Answer {
 }
 
 // replayOf returns the recorded answer of a completed or cancelled record that Get has returned.
-func (c *Client) replayOf(record *Record) *rules.Answer {
+func (c *Client) replayOf(record *Record) *protocol.Answer {
 	return (&ClaimResult{Record: record, Remaining: record.ExpiresAt.Sub(c.now()), replayed: true}).answer()
 }

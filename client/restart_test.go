@@ -15,7 +15,7 @@ import (
 	"go.uber.org/goleak"
 
 	"github.com/onced/onced/client"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
@@ -47,7 +47,7 @@ func TestOnlyANodeThatIsDownKeepsAShortPause(t *testing.T) {
 		"hangs":                    {hangs, avoided},
 		"hangs after a restart":    {refuses, used, hangs, avoided},
 		"is ready, but calls hang": {{200, neverAnswers, ready, 6, 6}, avoided},
-		"is partitioned":           {{200, say(503, "", rules.CutOffHeader+": true"), unready, 6, 6}, avoided},
+		"is partitioned":           {{200, say(503, "", protocol.CutOffHeader+": true"), unready, 6, 6}, avoided},
 	} {
 		virtual.Run(t, name, func(t *testing.T) {
 			var current atomic.Pointer[phase]

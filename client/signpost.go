@@ -12,7 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // This file guards [CancelHandler] against a MiddlewareConfig.Namespace that depends on the router.
@@ -84,7 +84,7 @@ func (m *middleware) lookupsFor(r *http.Request, clientKey, rightKey string) (wr
 		}
 		namespace, _ := m.namespaceOf(unrouted.WithContext(withoutRouter{r.Context()}))
 		mayCancel := namespace != "" && namespace != sharedNamespace // CancelHandler refuses the others
-		if key := rules.MiddlewareKey(namespace, clientKey); key == rightKey {
+		if key := protocol.MiddlewareKey(namespace, clientKey); key == rightKey {
 			findsRight = true
 		} else if mayCancel {
 			wrongKeys = append(wrongKeys, key)
@@ -113,7 +113,7 @@ func (c withoutRouter) Value(key any) any {
 // Claim claims the key of the request k (middleware.go). It returns a recorded answer, or nil for a
 // grant. After a grant it writes a signpost for each of keysOfCancellations. If that fails, or one of
 // these keys is cancelled, it releases the claim.
-func (k *keyed) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, error) {
+func (k *keyed) Claim(ctx context.Context, wait time.Duration) (*protocol.Answer, error) {
 	answer, err := k.task.Claim(ctx, wait)
 	if answer != nil || err != nil {
 		return answer, err
@@ -121,7 +121,7 @@ func (k *keyed) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, e
 	for _, wrongKey := range k.signpostFor { // the result of keysOfCancellations
 		logRoutedOnce.Do(func() { k.m.cfg.Log.Error(routedNamespaceMessage) })
 		if answer, err = k.leaveSignpost(ctx, wrongKey); answer != nil || err != nil {
-			_, _ = k.record(rules.NothingDone, nil, nil) // releases the claim, and logs a failure
+			_, _ = k.record(protocol.NothingDone, nil, nil) // releases the claim, and logs a failure
 			break
 		}
 	}
@@ -130,7 +130,7 @@ func (k *keyed) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, e
 
 // leaveSignpost writes the signpost for a key. If that key is cancelled, it returns the answer that
 // says so.
-func (k *keyed) leaveSignpost(ctx context.Context, key string) (*rules.Answer, error) {
+func (k *keyed) leaveSignpost(ctx context.Context, key string) (*protocol.Answer, error) {
 	ctx, cancel := context.WithTimeout(underLease(ctx), k.claimTimeout)
 	defer cancel()
 	signpost, err := k.c.Claim(ctx, signpostOf(key), ClaimOptions{TTL: signpostTTL, OnLapse: Retry})
@@ -152,7 +152,7 @@ func (k *keyed) leaveSignpost(ctx context.Context, key string) (*rules.Answer, e
 
 // followSignpost returns the answer to a cancellation if its request has another key in the
 // cluster, or if that is not known. Otherwise it returns nil.
-func (k *keyed) followSignpost() *rules.Problem {
+func (k *keyed) followSignpost() *protocol.Problem {
 	ctx, cancel := context.WithTimeout(k.ctx, k.claimTimeout)
 	defer cancel()
 	switch _, err := k.c.Get(ctx, signpostOf(k.key), Linearizable); {
@@ -162,5 +162,5 @@ func (k *keyed) followSignpost() *rules.Problem {
 		return k.explain(err).ForCancellation()
 	}
 	k.m.cfg.Log.Error(routedNamespaceMessage)
-	return rules.Internal.With("the key could not be cancelled, and the request may have run: the service's log says why")
+	return protocol.Internal.With("the key could not be cancelled, and the request may have run: the service's log says why")
 }

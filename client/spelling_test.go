@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/client"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
@@ -187,8 +187,8 @@ func TestRecordsUnderTheFormerKeyCount(t *testing.T) {
 			r.Header.Set("Authorization", "bearer T")
 			namespace, err := client.AuthorizationNamespace(r)
 			c.ok("namespace", err)
-			fingerprint := rules.HashHex(client.RequestFingerprint(r, []byte("a")), sha256.Size)
-			return c.granted(rules.MiddlewareKey(namespace, key), client.ClaimOptions{Fingerprint: fingerprint, OnLapse: client.Block, Lease: time.Hour, Method: method})
+			fingerprint := protocol.HashHex(client.RequestFingerprint(r, []byte("a")), sha256.Size)
+			return c.granted(protocol.MiddlewareKey(namespace, key), client.ClaimOptions{Fingerprint: fingerprint, OnLapse: client.Block, Lease: time.Hour, Method: method})
 		}
 
 		old := claim("former", "")

@@ -15,8 +15,8 @@ import (
 	"time"
 
 	"github.com/onced/onced/client"
-	"github.com/onced/onced/internal/engine"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/holder"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // This file plays a timeline in virtual time, with a transport that stands in for the nodes.
@@ -97,10 +97,10 @@ func (s *standIn) RoundTrip(r *http.Request) (*http.Response, error) {
 // serve returns early, with any result, if the context of r ends.
 func (s *standIn) serve(r *http.Request, node int, call *plannedCall, latency time.Duration) (*http.Response, error) {
 	ctx := r.Context()
-	engine.Sleep(ctx, latency)
+	holder.Sleep(ctx, latency)
 	p := s.phase()
 	for ctx.Err() == nil && (p.nodes[node] == isHung || p.nodes[node] == isLoading && call != nil && call.reads) {
-		engine.Sleep(ctx, p.till-time.Since(s.began)+latency)
+		holder.Sleep(ctx, p.till-time.Since(s.began)+latency)
 		p = s.phase()
 	}
 	is := p.nodes[node]
@@ -109,25 +109,25 @@ func (s *standIn) serve(r *http.Request, node int, call *plannedCall, latency ti
 	case is == isKilled:
 		return nil, &net.OpError{Op: "dial", Err: syscall.ECONNREFUSED}
 	case is == isOff:
-		engine.Sleep(ctx, 2*time.Second)
+		holder.Sleep(ctx, 2*time.Second)
 		return nil, &net.OpError{Op: "dial", Err: os.ErrDeadlineExceeded}
 	case r.URL.Path == "/readyz" && (cutOff || is == isLoading):
 		return reply(http.StatusServiceUnavailable, unavailableBody), nil
 	case call == nil:
 		return reply(http.StatusOK, ""), nil
 	case cutOff:
-		engine.Sleep(ctx, time.Second)
+		holder.Sleep(ctx, time.Second)
 		resp := reply(http.StatusServiceUnavailable, unavailableBody)
-		resp.Header.Set(rules.CutOffHeader, "true")
+		resp.Header.Set(protocol.CutOffHeader, "true")
 		resp.Header.Set("Retry-After", "1")
 		return resp, nil
 	}
 	call.node = node
 	if is == isBusy {
-		engine.Sleep(ctx, s.enqueue(node, p.pace*time.Duration(len(p.nodes))*6/10))
+		holder.Sleep(ctx, s.enqueue(node, p.pace*time.Duration(len(p.nodes))*6/10))
 	}
 	if is == isSlow || call.unlucky {
-		engine.Sleep(ctx, slowness)
+		holder.Sleep(ctx, slowness)
 	}
 	if call.reads {
 		return reply(http.StatusOK, `{"id":"r","data":1}`), nil

@@ -11,7 +11,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // serve returns the URL of a server that ends with the test.
@@ -93,7 +93,7 @@ func testLastWords(t *testing.T, c *cluster, l language) {
 			<-r.Context().Done()
 			return
 		}
-		rules.Unavailable.With("there is no quorum").Write(w)
+		protocol.Unavailable.With("there is no quorum").Write(w)
 	})
 	e := l.start(t, c, map[string]any{"nodes": []string{node}, "timeout": "2s"}).ask("getResource", nil, "a").wants("threw Unavailable unavailable")
 	if !strings.HasPrefix(e.Message, "there is no quorum") {

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/loopback"
 )
 
@@ -23,11 +23,11 @@ func testCutOffNode(t *testing.T, c *cluster, languages []language) {
 					panic(http.ErrAbortHandler)
 				}
 				asked.Add(1)
-				if got := r.Header.Get(rules.FailoverHeader); got != rules.FailoverDefault {
-					t.Errorf("a client that knows two nodes sends %s: %q", rules.FailoverHeader, got)
+				if got := r.Header.Get(protocol.FailoverHeader); got != protocol.FailoverDefault {
+					t.Errorf("a client that knows two nodes sends %s: %q", protocol.FailoverHeader, got)
 				}
-				w.Header().Set(rules.CutOffHeader, "true")
-				rules.Unavailable.Write(w)
+				w.Header().Set(protocol.CutOffHeader, "true")
+				protocol.Unavailable.Write(w)
 			}))
 			t.Cleanup(cutOff.Close)
 			w := l.start(t, c, map[string]any{"nodes": []string{cutOff.Listener.Addr().String(), c.nodes[0]}})

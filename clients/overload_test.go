@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/eventually"
 )
 
@@ -33,7 +33,7 @@ func testOverload(t *testing.T, c *cluster, l language) {
 }
 
 func refuseFor(w http.ResponseWriter, seconds int64) {
-	p := *rules.Overloaded.With("nothing was stored")
+	p := *protocol.Overloaded.With("nothing was stored")
 	p.RetryAfter = seconds
 	p.Write(w)
 }

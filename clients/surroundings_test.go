@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/needs"
 )
 
@@ -41,7 +41,7 @@ func testRemovedNode(t *testing.T, c *cluster, l language) {
 			<-connected
 		} else if _, isOld := old.Load(r.RemoteAddr); isOld {
 			refused.Add(1)
-			rules.Unavailable.Write(w)
+			protocol.Unavailable.Write(w)
 			return
 		}
 		node.ServeHTTP(w, r)

@@ -12,7 +12,7 @@ import (
 	"github.com/onced/onced/cluster/logstore"
 	"github.com/onced/onced/cluster/peer"
 	"github.com/onced/onced/internal/cert"
-	"github.com/onced/onced/internal/config"
+	"github.com/onced/onced/internal/configcheck"
 )
 
 // Peer is one node of the list that every node of a new cluster is started with.
@@ -100,7 +100,7 @@ func (c Config) withDefaults() Config {
 
 // Mistakes returns everything that is wrong with c. Each m.Add has a condition, the flags that are to
 // blame if it holds, and the message.
-func (c Config) Mistakes() (m config.Mistakes) {
+func (c Config) Mistakes() (m configcheck.Mistakes) {
 	c.RaftAdvertise = cmp.Or(c.RaftAdvertise, c.RaftAddr)
 	m.Add(!peer.ValidID(c.NodeID), "node-id", "node id %q: use 1 to 64 of A-Z a-z 0-9 . _ -", c.NodeID)
 	m.Add(c.DataDir == "", "data-dir", "no data directory: set --data-dir")
@@ -116,7 +116,7 @@ func (c Config) Mistakes() (m config.Mistakes) {
 }
 
 // addrMistakes returns what is wrong with the addresses for peers.
-func (c Config) addrMistakes() (m config.Mistakes) {
+func (c Config) addrMistakes() (m configcheck.Mistakes) {
 	err := checkAddr(c.RaftAddr)
 	if c.RaftAdvertise == c.RaftAddr {
 		m.Add(err != nil, "raft-addr", "raft address: %w. To listen on all interfaces, also set --raft-advertise to the address that other nodes should use", err)
@@ -130,7 +130,7 @@ func (c Config) addrMistakes() (m config.Mistakes) {
 	return m
 }
 
-func (c Config) peerMistakes() (m config.Mistakes) {
+func (c Config) peerMistakes() (m configcheck.Mistakes) {
 	ids, addrs := map[string]bool{}, map[string]bool{}
 	for _, p := range c.Peers {
 		m.Add(!peer.ValidID(p.ID), "peers", "peer id %q: use 1 to 64 of A-Z a-z 0-9 . _ -", p.ID)

@@ -6,14 +6,14 @@ import (
 	"strings"
 
 	"github.com/onced/onced/gateway/config"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/wire"
 )
 
-// protocol is the form of the gateway's errors for agents: programs that buy on behalf of people. It is
+// agentProtocol is the form of the gateway's errors for agents: programs that buy on behalf of people. It is
 // the setting errors of a route: the Agentic Commerce Protocol (ACP), the Universal Commerce Protocol (UCP),
 // or "" for problems (RFC 9457).
-type protocol string
+type agentProtocol string
 
 // agentErrors has the errors that the protocols define, by the slug of the problem: ACP in rfc.agentic_checkout.md,
 // sections 3.1 and 6.4, and UCP in its overview, Error Handling, and signatures.md, Replay Protection.
@@ -27,11 +27,11 @@ var agentErrors = map[string]struct {
 	acp, ucp int
 	code     string
 }{
-	rules.KeyMissing.Slug:        {400, 400, "idempotency_key_required"},
-	rules.KeyReused.Slug:         {422, 409, "idempotency_conflict"},
-	rules.InProgress.Slug:        {409, 503, "idempotency_in_flight"},
-	rules.OutcomeUnknown.Slug:    {409, 503, "idempotency_in_flight"},
-	rules.CredentialChanged.Slug: {409, 503, "idempotency_in_flight"},
+	protocol.KeyMissing.Slug:        {400, 400, "idempotency_key_required"},
+	protocol.KeyReused.Slug:         {422, 409, "idempotency_conflict"},
+	protocol.InProgress.Slug:        {409, 503, "idempotency_in_flight"},
+	protocol.OutcomeUnknown.Slug:    {409, 503, "idempotency_in_flight"},
+	protocol.CredentialChanged.Slug: {409, 503, "idempotency_in_flight"},
 }
 
 // operatorRetryAfter is the Retry-After, in seconds, if an operator must act first: settle the key,
@@ -41,13 +41,13 @@ const operatorRetryAfter = 60
 // statusOf returns the status of an error. In both protocols 503 means that the same request may be
 // sent again. To an agent, 409 and 422 always mean one of the errors that its protocol defines. So
 // other errors with these statuses get 400.
-func (proto protocol) statusOf(p *rules.Problem) int {
+func (proto agentProtocol) statusOf(p *protocol.Problem) int {
 	switch known, defined := agentErrors[p.Slug]; {
 	case defined && proto == config.ACP:
 		return known.acp
 	case defined:
 		return known.ucp
-	case p.Is(rules.QuotaExceeded) && proto == config.UCP, p.Is(wire.Conflict): // Conflict: some node needs its upgrade first
+	case p.Is(protocol.QuotaExceeded) && proto == config.UCP, p.Is(wire.Conflict): // Conflict: some node needs its upgrade first
 		return http.StatusServiceUnavailable
 	case p.Status == http.StatusConflict, p.Status == http.StatusUnprocessableEntity:
 		return http.StatusBadRequest
@@ -58,10 +58,10 @@ func (proto protocol) statusOf(p *rules.Problem) int {
 }
 
 // refuse sends p to the agent, with the status and the body that its protocol expects.
-func (proto protocol) refuse(w http.ResponseWriter, p *rules.Problem) {
+func (proto agentProtocol) refuse(w http.ResponseWriter, p *protocol.Problem) {
 	status := proto.statusOf(p)
 	after := p.RetryAfter
-	if after == 0 && (status == http.StatusServiceUnavailable || p.Is(rules.OutcomeUnknown) || p.Is(rules.CredentialChanged)) {
+	if after == 0 && (status == http.StatusServiceUnavailable || p.Is(protocol.OutcomeUnknown) || p.Is(protocol.CredentialChanged)) {
 		after = operatorRetryAfter
 		if p.Retryable {
 			after = 1
@@ -77,6 +77,6 @@ func (proto protocol) refuse(w http.ResponseWriter, p *rules.Problem) {
 	case status >= http.StatusInternalServerError:
 		fields["type"] = "processing_error"
 	}
-	body, _ := rules.EncodeJSON(fields) // strings can always be encoded
-	(&rules.Problem{Status: status, RetryAfter: after}).WriteAs(w, "application/json", body)
+	body, _ := protocol.EncodeJSON(fields) // strings can always be encoded
+	(&protocol.Problem{Status: status, RetryAfter: after}).WriteAs(w, "application/json", body)
 }

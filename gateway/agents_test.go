@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/gateway/config"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/virtual"
 	"github.com/onced/onced/wire"
 )
@@ -54,8 +54,8 @@ func TestErrorsHaveTheFormOfTheProtocol(t *testing.T) {
 
 // TestAgentsSeeNoOtherConflict is of problems with status 409 that neither protocol defines.
 func TestAgentsSeeNoOtherConflict(t *testing.T) {
-	for _, name := range []protocol{"acp", "ucp"} {
-		for p, want := range map[*rules.Problem]int{rules.StaleFence: 400, wire.Conflict: 503} {
+	for _, name := range []agentProtocol{"acp", "ucp"} {
+		for p, want := range map[*protocol.Problem]int{protocol.StaleFence: 400, wire.Conflict: 503} {
 			if status := name.statusOf(p); status != want {
 				t.Errorf("%s in %s has status %d", p.Slug, name, status)
 			}

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/onced/onced/gateway/identity"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/wire"
 )
 
@@ -33,20 +33,20 @@ func submitsForm(r *http.Request) bool {
 
 // adviceFor returns what a customer is told. It never says that nothing was charged, since an
 // earlier submission of the same form may have been.
-func adviceFor(p *rules.Problem) (title, advice string) {
+func adviceFor(p *protocol.Problem) (title, advice string) {
 	const checkFirst = "Check your orders or contact us before you try again, so that you do not pay twice."
 	switch {
 	case p.Is(wire.Unauthenticated):
 		return "Please log in", "You are not logged in, or your login has expired. Log in, and check your orders before you submit the form again."
-	case p.Is(rules.SameRequest):
+	case p.Is(protocol.SameRequest):
 		return "Already submitted", "The same request was submitted a moment ago, so this one was not processed. " + checkFirst
-	case p.Is(rules.KeyReused):
+	case p.Is(protocol.KeyReused):
 		return "Already submitted", "This form was submitted before with other entries, so this submission was not processed. " + checkFirst + " To try again, open a new form."
-	case p.Is(rules.ResponseNotKept):
+	case p.Is(protocol.ResponseNotKept):
 		return "Already submitted", "This form was submitted before, and its result cannot be shown again. " + checkFirst
-	case p.Is(rules.Cancelled):
+	case p.Is(protocol.Cancelled):
 		return "Cancelled", "This request was cancelled, and was not processed."
-	case p.Is(wire.UpstreamFailed) && !p.Retryable, p.Is(rules.OutcomeUnknown) && !p.Retryable, p.Is(rules.CredentialChanged) && !p.Retryable:
+	case p.Is(wire.UpstreamFailed) && !p.Retryable, p.Is(protocol.OutcomeUnknown) && !p.Retryable, p.Is(protocol.CredentialChanged) && !p.Retryable:
 		return "Your request may have been processed", checkFirst
 	case p.Retryable:
 		return "Not finished yet", "Wait a moment, then reload this page and confirm that the form is sent again. Do not fill in a new form: your request may be in progress."
@@ -55,7 +55,7 @@ func adviceFor(p *rules.Problem) (title, advice string) {
 }
 
 // showPage sends p as a page, or redirects to the login.
-func (w *responseWriter) showPage(p *rules.Problem) {
+func (w *responseWriter) showPage(p *protocol.Problem) {
 	h := w.Header()
 	h.Set("Cache-Control", "no-store")
 	h.Set("Content-Security-Policy", "default-src 'none'")

@@ -11,14 +11,14 @@ import (
 	"time"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/engine"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/holder"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/wire"
 )
 
 // cancelKey lets a client cancel a key: while it is cancelled, no request with that key runs.
 //
-// The client sends a POST to rules.CancelPath, with the key and the credentials of the request to
+// The client sends a POST to protocol.CancelPath, with the key and the credentials of the request to
 // cancel. The body names that request: {"method":"POST","path":"/charges"}. cancelKey replaces x.r
 // by it. So the cancellation gets the same route and the same namespace as the request.
 func (g *Gateway) cancelKey(x *exchange) error {
@@ -35,7 +35,7 @@ func (g *Gateway) cancelKey(x *exchange) error {
 	if err := g.bufferBody(x, 16<<10); err != nil {
 		return err
 	}
-	request, err := rules.RequestToCancel(x.r, x.body)
+	request, err := protocol.RequestToCancel(x.r, x.body)
 	if err != nil {
 		return err
 	}
@@ -44,10 +44,10 @@ func (g *Gateway) cancelKey(x *exchange) error {
 	g.findRoute(x)
 	x.w.protocol, x.w.echoed = "", nil // the protocols of agents (agents.go) define no cancellations, so errors have the default form
 	if x.id.Missed != nil {
-		return rules.BadRequest.With("the path is a variant spelling of a route's path, and has a different key scope: nothing was cancelled, and the request may run. Use " + x.id.Missed.Path)
+		return protocol.BadRequest.With("the path is a variant spelling of a route's path, and has a different key scope: nothing was cancelled, and the request may run. Use " + x.id.Missed.Path)
 	}
 	if x.route == nil || !x.route.Cancels() {
-		return rules.BadRequest.With("the route of this request does not let clients cancel keys: nothing was cancelled, and the request may run")
+		return protocol.BadRequest.With("the route of this request does not let clients cancel keys: nothing was cancelled, and the request may run")
 	}
 	if x.id.Key, err = x.route.CancelledKey(x.r.Header, x.body); err != nil {
 		return err
@@ -58,7 +58,7 @@ func (g *Gateway) cancelKey(x *exchange) error {
 
 func (g *Gateway) cancelIdentified(x *exchange) error {
 	if !x.id.NamesCaller {
-		return rules.NamespaceRequired.With("send the credential of the request to cancel: without one, callers share their keys")
+		return protocol.NamespaceRequired.With("send the credential of the request to cancel: without one, callers share their keys")
 	}
 	if x.id.HasJWT {
 		g.noteUnprotected(x, x.route.cancelByJWT)
@@ -69,7 +69,7 @@ func (g *Gateway) cancelIdentified(x *exchange) error {
 		return c.explain(err)
 	}
 	x.outcome = "cancelled"
-	rules.SendCancelled(x.w, x.id.Key.Sent, cancelled.Left, x.w.pages)
+	protocol.SendCancelled(x.w, x.id.Key.Sent, cancelled.Left, x.w.pages)
 	return nil
 }
 
@@ -99,11 +99,11 @@ type cancellation struct {
 	ranWith       atomic.Int32 // the status that the service reports for the lost attempt, or 0
 }
 
-// Claim implements engine.Keys: it cancels the key. Only Left is set in the response: how much longer
+// Claim implements holder.Keys: it cancels the key. Only Left is set in the response: how much longer
 // the key stays cancelled.
-func (c *cancellation) Claim(ctx context.Context, wait time.Duration) (*rules.Answer, error) {
+func (c *cancellation) Claim(ctx context.Context, wait time.Duration) (*protocol.Answer, error) {
 	if status := c.ranWith.Load(); status != 0 {
-		return nil, rules.CompletedWith(int(status))
+		return nil, protocol.CompletedWith(int(status))
 	}
 	command := c.request.command(fsm.Kind_CANCEL)
 	o, err := c.cluster.Begin(ctx, command, wait)
@@ -118,7 +118,7 @@ func (c *cancellation) Claim(ctx context.Context, wait time.Duration) (*rules.An
 	c.Held, c.restoredFence = fsm.Held{Key: command.Place(o), Record: o.Record}, o.RestoredFence
 	if o.Code == fsm.Code_REPLAY && o.Former && !c.request.id.Former().Replayed {
 		// A completed record does not say which request it is for.
-		return nil, rules.CredentialChanged.With("this key has a response in an earlier key scope, which may be that of another request: nothing was cancelled. Send the request again, with the same key")
+		return nil, protocol.CredentialChanged.With("this key has a response in an earlier key scope, which may be that of another request: nothing was cancelled. Send the request again, with the same key")
 	}
 	if o.Code != fsm.Code_OK {
 		return nil, wire.ProblemOfCancel(o)
@@ -126,7 +126,7 @@ func (c *cancellation) Claim(ctx context.Context, wait time.Duration) (*rules.An
 	return wire.Retention(o), nil
 }
 
-// UnknownAttempt implements engine.Keys. It returns how to ask the service what became of an earlier
+// UnknownAttempt implements holder.Keys. It returns how to ask the service what became of an earlier
 // attempt, and whether that is possible.
 //
 // After a restore from a backup, a key without a record may have run all the same. Then:
@@ -135,7 +135,7 @@ func (c *cancellation) Claim(ctx context.Context, wait time.Duration) (*rules.An
 //  2. We make up a record with that fence, and ask the service about it.
 //  3. If nothing was done, a second CANCEL names the fence as proof, and succeeds.
 //  4. If the work was done, nothing is recorded. The next Claim reports its status (ranWith).
-func (c *cancellation) UnknownAttempt(ctx context.Context) (engine.UnknownAttempt, bool) {
+func (c *cancellation) UnknownAttempt(ctx context.Context) (holder.UnknownAttempt, bool) {
 	if c.restoredFence == 0 {
 		return c.attempt.UnknownAttempt(ctx)
 	}
@@ -145,7 +145,7 @@ func (c *cancellation) UnknownAttempt(ctx context.Context) (engine.UnknownAttemp
 	lost, command := *c.attempt, c.request.command(fsm.Kind_CANCEL)
 	lost.Record = &fsm.Record{Fence: c.restoredFence, Attempt: 1, Origin: &fsm.Origin{Method: c.request.r.Method, Path: c.request.r.URL.EscapedPath(), Repeat: repeat}}
 	command.Fence = c.restoredFence
-	ask := func(ctx context.Context) (*rules.Answer, error) {
+	ask := func(ctx context.Context) (*protocol.Answer, error) {
 		found := lost.check(ctx)
 		switch found.outcome {
 		case "none": // step 3
@@ -159,14 +159,14 @@ func (c *cancellation) UnknownAttempt(ctx context.Context) (engine.UnknownAttemp
 		}
 		return nil, errors.New(found.text)
 	}
-	return engine.UnknownAttempt{Key: c.Key, Fence: c.restoredFence, Ask: ask}, c.settings.Settles() && !headerMissing && c.settings.Scope.Stable()
+	return holder.UnknownAttempt{Key: c.Key, Fence: c.restoredFence, Ask: ask}, c.settings.Settles() && !headerMissing && c.settings.Scope.Stable()
 }
 
 func (c *cancellation) explain(err error) error {
-	if c.restoredFence == 0 || !errors.Is(err, rules.OutcomeUnknown) {
+	if c.restoredFence == 0 || !errors.Is(err, protocol.OutcomeUnknown) {
 		return c.attempt.explain(err)
 	}
-	p := rules.LostInRestore
+	p := protocol.LostInRestore
 	if _, asked := c.UnknownAttempt(c.Context); asked {
 		p = p.With("the cluster was restored from a backup, and the request may have run after that backup was taken").UntilSettled()
 	}

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
@@ -18,7 +18,7 @@ func charge(path, key string, header ...string) call {
 }
 
 func cancelling(path, key string, header ...string) call {
-	c := charge(rules.CancelPath, key, header...)
+	c := charge(protocol.CancelPath, key, header...)
 	c.body = `{"method":"POST","path":"` + path + `"}`
 	return c
 }
@@ -120,7 +120,7 @@ func TestWhoCannotCancel(t *testing.T) {
 		g.send(0, cancelling("/charges", "")).wantsProblem(400, "key-missing")
 		g.send(0, cancelling("/orders", "k")).wantsProblem(400, "bad-request")
 		g.send(0, cancelling("charges", "k")).wantsProblem(400, "bad-request")
-		g.send(0, charge(rules.CancelPath, "k")).wantsProblem(400, "bad-request")
+		g.send(0, charge(protocol.CancelPath, "k")).wantsProblem(400, "bad-request")
 		got := cancelling("/charges", "k")
 		got.method = http.MethodPut
 		g.send(0, got).wantsProblem(405, "method-not-allowed").wantsHeader("Allow", "POST, OPTIONS")
@@ -130,7 +130,7 @@ func TestWhoCannotCancel(t *testing.T) {
 
 		g.send(0, cancelling("/agents", "")).wantsProblem(400, "key-missing")
 
-		preflight := call{method: http.MethodOptions, path: rules.CancelPath, header: http.Header{
+		preflight := call{method: http.MethodOptions, path: protocol.CancelPath, header: http.Header{
 			"Origin": {shop}, "Access-Control-Request-Method": {"POST"}, "Access-Control-Request-Headers": {"authorization,idempotency-key"}}}
 		g.send(0, preflight).wants(204).wantsHeader("Access-Control-Allow-Origin", shop).wantsHeader("Access-Control-Allow-Methods", "POST").
 			wantsHeader("Access-Control-Allow-Headers", "authorization,idempotency-key")

@@ -13,7 +13,7 @@ import (
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/gateway/identity"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/inprocess"
 	"github.com/onced/onced/internal/tests/virtual"
 )
@@ -30,7 +30,7 @@ func tenants(t *testing.T) []*url.URL {
 			return
 		}
 		outcome, _ := done.LoadOrStore(row, "none")
-		w.Header().Set(rules.OutcomeHeader, outcome.(string))
+		w.Header().Set(protocol.OutcomeHeader, outcome.(string))
 		w.Header().Set(config.FenceHeader, r.Header.Get(config.FenceHeader))
 	}))
 	at, _ := url.Parse(server.URL)

@@ -7,7 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/onced/onced/internal/engine"
+	"github.com/onced/onced/internal/holder"
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
@@ -35,7 +35,7 @@ func TestHowLongARetryWaitsForADeadGateway(t *testing.T) {
 
 // lateRenewals is a claim whose renewals take effect 2 s late.
 type lateRenewals struct {
-	engine.Keys
+	holder.Keys
 	t       *testing.T
 	expires time.Time
 	renewed int
@@ -56,7 +56,7 @@ func (l *lateRenewals) Renew(context.Context) error {
 func TestRenewalsMayBeTwoSecondsLate(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l := &lateRenewals{t: t, expires: time.Now().Add(defaults.Lease)}
-		end, err := engine.Hold(t.Context(), l, func(err error) { t.Errorf("the work was ended: %v", err) })
+		end, err := holder.Hold(t.Context(), l, func(err error) { t.Errorf("the work was ended: %v", err) })
 		if err != nil {
 			t.Fatal(err)
 		}

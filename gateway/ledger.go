@@ -8,10 +8,10 @@ import (
 	"time"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
-// rules.Decide says what a response does to its key. This file gets the facts that it calls for, and
+// protocol.Decide says what a response does to its key. This file gets the facts that it calls for, and
 // tells operators what the responses and probes show about the service's ledger.
 
 // probeOperation is no SHA-256 of any key. In the ledger, all probes share one row.
@@ -35,35 +35,35 @@ type ledgerWatch struct {
 
 func since(unixMilli int64) time.Duration { return time.Since(time.UnixMilli(unixMilli)) }
 
-func hasMark(h http.Header) bool { return h[rules.LedgerHeader] != nil }
+func hasMark(h http.Header) bool { return h[protocol.LedgerHeader] != nil }
 
-// inquire asks the service for each fact that rules.Decide calls for, and returns the verdict. With
-// rules.RecordLedgers, it also returns the command that records the ledger's response.
-func (r *run) inquire(f rules.Facts, res *http.Response) (rules.Verdict, *fsm.Command) {
+// inquire asks the service for each fact that protocol.Decide calls for, and returns the verdict. With
+// protocol.RecordLedgers, it also returns the command that records the ledger's response.
+func (r *run) inquire(f protocol.Facts, res *http.Response) (protocol.Verdict, *fsm.Command) {
 	rt := r.settings
 	var found finding
 	for {
-		switch verdict := rules.Decide(f); verdict {
-		case rules.NeedProbe:
-			if f.Probe = rules.ProbeMarked; since(rt.ledger.markedProbeAt.Load()) > reuseProbeFor {
+		switch verdict := protocol.Decide(f); verdict {
+		case protocol.NeedProbe:
+			if f.Probe = protocol.ProbeMarked; since(rt.ledger.markedProbeAt.Load()) > reuseProbeFor {
 				f.Probe, _ = r.probe()
 			}
-		case rules.NeedCheck:
+		case protocol.NeedCheck:
 			ctx, cancel := context.WithTimeout(r.Context, checkTimeout)
 			found = r.check(ctx)
 			cancel()
-			if f.Check = checkResults[found.outcome]; f.Check == rules.CheckFailed {
+			if f.Check = checkResults[found.outcome]; f.Check == protocol.CheckFailed {
 				r.logUnusableCheck(r.log.With("route", rt.Path, "service", found.text), found)
-			} else if f.Check == rules.CheckNone && !found.marked {
-				f.Check = rules.CheckNoneUnmarked
+			} else if f.Check == protocol.CheckNone && !found.marked {
+				f.Check = protocol.CheckNoneUnmarked
 			}
-		case rules.NeedLogin:
-			if f.Login = rules.NotToLogin; r.redirectsToLogin(r.exchange, res) {
-				f.Login = rules.ToLogin
+		case protocol.NeedLogin:
+			if f.Login = protocol.NotToLogin; r.redirectsToLogin(r.exchange, res) {
+				f.Login = protocol.ToLogin
 			}
 		default:
 			// A handler without a ledger responds to every purchase by form with a redirect.
-			if verdict.Records() && f.Status/100 == 3 && f.Check == rules.CheckNone && !(f.DeclaresLedger && rt.ledger.sawMark.Load()) {
+			if verdict.Records() && f.Status/100 == 3 && f.Check == protocol.CheckNone && !(f.DeclaresLedger && rt.ledger.sawMark.Load()) {
 				rt.noLedger.note(r.log, rt)
 			}
 			return verdict, found.settlement
@@ -72,25 +72,25 @@ func (r *run) inquire(f rules.Facts, res *http.Response) (rules.Verdict, *fsm.Co
 }
 
 // checkResults has the result for each finding.outcome.
-var checkResults = map[string]rules.Check{"done": rules.CheckDone, "pending": rules.CheckPending, "none": rules.CheckNone, "ignored": rules.CheckFailed, "unanswered": rules.CheckFailed}
+var checkResults = map[string]protocol.Check{"done": protocol.CheckDone, "pending": protocol.CheckPending, "none": protocol.CheckNone, "ignored": protocol.CheckFailed, "unanswered": protocol.CheckFailed}
 
 // probe sends a probe with the repeated headers of the attempt.
-func (a *attempt) probe() (rules.Probe, finding) {
+func (a *attempt) probe() (protocol.Probe, finding) {
 	ctx, cancel := context.WithTimeout(a.Context, checkTimeout)
 	defer cancel()
 	nobody := *a
 	nobody.Record = &fsm.Record{Fence: 1, Attempt: 1, Origin: a.Record.Origin}
 	found := nobody.sendCheck(ctx, probeOperation)
 	switch {
-	case checkResults[found.outcome] == rules.CheckFailed:
-		return rules.ProbeFailed, found
+	case checkResults[found.outcome] == protocol.CheckFailed:
+		return protocol.ProbeFailed, found
 	case found.marked:
 		a.settings.ledger.markedProbeAt.Store(time.Now().UnixMilli())
-		return rules.ProbeMarked, found
+		return protocol.ProbeMarked, found
 	}
 	a.settings.ledger.markedProbeAt.Store(0)
 	a.settings.ledger.sawMark.Store(false)
-	return rules.ProbeUnmarked, found
+	return protocol.ProbeUnmarked, found
 }
 
 // watchLedger counts a success without the mark as unprotected, if the service marks. On a payment route
@@ -101,7 +101,7 @@ func (r *run) watchLedger(res *http.Response) {
 		watch.sawMark.Store(true)
 		r.noteUnprotected(r.exchange, rt.defaultRoute)
 	}
-	if rt.Settles() && res.Header.Get(rules.LedgerHeader) == "1" {
+	if rt.Settles() && res.Header.Get(protocol.LedgerHeader) == "1" {
 		r.noteUnprotected(r.exchange, rt.markWithoutStatus)
 	}
 	if !rt.Settles() || !marked && res.StatusCode/100 != 2 { // only a request that has reached the handler shows a Host that the service accepts
@@ -122,7 +122,7 @@ func (r *run) watchLedger(res *http.Response) {
 		if a.Context.Err() == nil {
 			a.setProblem(rt, "outcome-check", rt.problemOfProbe(found))
 		}
-		if !serviceMarks && result == rules.ProbeMarked {
+		if !serviceMarks && result == protocol.ProbeMarked {
 			rt.noLedger.note(a.log, rt)
 		}
 	})
@@ -137,7 +137,7 @@ func (rt *route) problemOfProbe(found finding) string {
 	case found.outcome != "none":
 		return fails + "Probe result: " + found.text
 	case !found.marked && len(rt.Unknown) == 0:
-		return "the service does not send " + rules.LedgerHeader + ", so a 500 after a charge is recorded, and the charge is never booked: upgrade ledger.sql and the onced package, or set unknown: [500, 502, 504]"
+		return "the service does not send " + protocol.LedgerHeader + ", so a 500 after a charge is recorded, and the charge is never booked: upgrade ledger.sql and the onced package, or set unknown: [500, 502, 504]"
 	}
 	return ""
 }

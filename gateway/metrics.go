@@ -8,7 +8,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/wire"
 )
 
@@ -27,17 +27,17 @@ const (
 )
 
 var outcomes = map[string]outcome{
-	rules.InProgress.Slug:        "in-progress",
-	rules.CredentialChanged.Slug: credentialChanged,
-	rules.KeyReused.Slug:         "reused",
-	rules.OutcomeUnknown.Slug:    "unknown",
-	rules.ResponseNotKept.Slug:   notKept,
-	rules.Overloaded.Slug:        "overloaded",
-	rules.QuotaExceeded.Slug:     "overloaded",
-	rules.Unavailable.Slug:       "unavailable",
+	protocol.InProgress.Slug:        "in-progress",
+	protocol.CredentialChanged.Slug: credentialChanged,
+	protocol.KeyReused.Slug:         "reused",
+	protocol.OutcomeUnknown.Slug:    "unknown",
+	protocol.ResponseNotKept.Slug:   notKept,
+	protocol.Overloaded.Slug:        "overloaded",
+	protocol.QuotaExceeded.Slug:     "overloaded",
+	protocol.Unavailable.Slug:       "unavailable",
 }
 
-func outcomeOf(p *rules.Problem) outcome {
+func outcomeOf(p *protocol.Problem) outcome {
 	if known, ok := outcomes[p.Slug]; ok {
 		return known
 	}

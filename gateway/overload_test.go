@@ -11,7 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/shed"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
@@ -48,7 +48,7 @@ func (l *failureLog) Write(b []byte) (int, error) {
 
 func TestAnOverloadReachesTheClientWithItsRetryAfter(t *testing.T) {
 	t.Parallel()
-	relayed := *rules.Overloaded
+	relayed := *protocol.Overloaded
 	relayed.RetryAfter = 7
 	for name, refusal := range map[string]error{"in a node": &shed.Refusal{RetryAfter: 7 * time.Second}, "in a sidecar": &relayed} {
 		virtual.Run(t, name, func(t *testing.T) {

@@ -18,7 +18,7 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
 )
@@ -287,7 +287,7 @@ func (r *trial) pay(o *order, gateway int) {
 		return
 	}
 	a := r.do(o, gateway, "pay", r.request(o, o.key))
-	recorded := a.header.Get(rules.TTLHeader) != ""
+	recorded := a.header.Get(protocol.TTLHeader) != ""
 	if a.status == http.StatusFound && recorded && o.key == o.firstKey && o.routes[len(o.routes)-1].CallerURL != "" && !o.changedScope() {
 		r.fail(o.name, "the redirect to the login is recorded as its response")
 	}
@@ -310,8 +310,8 @@ func (r *trial) pay(o *order, gateway int) {
 
 // isRefusal reports whether a response is final, and tells the customer to order again with a new key.
 func isRefusal(a *reply) bool {
-	declined := a.status/100 == 4 && a.status != http.StatusConflict && a.header.Get(rules.MayHaveRunHeader) == ""
-	return a.header.Get(rules.TTLHeader) != "" && (declined || a.header.Get("Location") == "/terms")
+	declined := a.status/100 == 4 && a.status != http.StatusConflict && a.header.Get(protocol.MayHaveRunHeader) == ""
+	return a.header.Get(protocol.TTLHeader) != "" && (declined || a.header.Get("Location") == "/terms")
 }
 
 // judgeRetry checks that a is the replay of what the order has got with the same configuration and scope.
@@ -323,10 +323,10 @@ func (r *trial) judgeRetry(o *order, gateway int, a *reply) {
 	switch {
 	case o.restored || o.loggedOut || o.changedScope() || rt.MaxResponse < 100:
 	case was == nil || was.logins != o.logins && !rt.Scope.Stable():
-		if a.header.Get(rules.TTLHeader) != "" {
+		if a.header.Get(protocol.TTLHeader) != "" {
 			o.finished[gateway] = &finished{a, o.logins}
 		}
-	case a.status != was.status || a.body != was.body || a.header.Get(rules.ReplayedHeader) == "":
+	case a.status != was.status || a.body != was.body || a.header.Get(protocol.ReplayedHeader) == "":
 		r.fail(o.name, fmt.Sprintf("the retry of %s is no replay of its %d", o.id(), was.status))
 	}
 }
@@ -346,7 +346,7 @@ func (r *trial) payToTheEnd(o *order) {
 		switch a := r.do(o, 1, "pay", c); {
 		case isRefusal(a):
 			o.key += "-again"
-		case a.header.Get(rules.TTLHeader) != "", a.status == http.StatusConflict, a.status == http.StatusGatewayTimeout: // the last two: it has waited in vain
+		case a.header.Get(protocol.TTLHeader) != "", a.status == http.StatusConflict, a.status == http.StatusGatewayTimeout: // the last two: it has waited in vain
 			o.ended = true
 		}
 	}
@@ -374,7 +374,7 @@ func (r *trial) tryKeyAgain(o *order) {
 // cancel sends what the docs name: the headers of the request, and its method and path.
 func (r *trial) cancel(o *order, gateway int) {
 	c := r.request(o, o.key)
-	c.path, c.body = rules.CancelPath, fmt.Sprintf(`{"method":"POST","path":%q,"key":%q}`, pick(r.Rand, o.path, o.path, "/charges"), o.key)
+	c.path, c.body = protocol.CancelPath, fmt.Sprintf(`{"method":"POST","path":%q,"key":%q}`, pick(r.Rand, o.path, o.path, "/charges"), o.key)
 	if r.oneIn(2) {
 		c.header.Del("X-Account") // it is optional
 	}
@@ -432,7 +432,7 @@ func (r *trial) tryStrangers() {
 	for _, tenant := range []string{"one.example", "two.example"} {
 		c := r.request(o, "k2")
 		c.header.Set("X-Forwarded-Host", tenant)
-		if a := r.do(o, 1, tenant, c); rt.Scope.Has("host") && a.header.Get(rules.ReplayedHeader) != "" && !r.counted("other-host") {
+		if a := r.do(o, 1, tenant, c); rt.Scope.Has("host") && a.header.Get(protocol.ReplayedHeader) != "" && !r.counted("other-host") {
 			r.fail(o.name, "a tenant has got the response of another")
 		}
 	}

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/gateway/config"
-	report "github.com/onced/onced/internal/config"
+	"github.com/onced/onced/internal/configcheck"
 	"github.com/onced/onced/internal/tests/inprocess"
 	"github.com/onced/onced/internal/tests/markdown"
 	"github.com/onced/onced/internal/tests/virtual"
@@ -102,7 +102,7 @@ func TestThePropertyTestKnowsEverySetting(t *testing.T) {
 type drawnConfig struct {
 	route    Route
 	defaults Settings
-	warnings report.Mistakes // of onced config check
+	warnings configcheck.Mistakes // of onced config check
 	resolved *route
 }
 
@@ -192,7 +192,7 @@ func (s *scenario) draw(to *Settings, name string) {
 func (s *scenario) check(c *drawnConfig) bool {
 	defaults := c.defaults.WithDefaults(Defaults.Default)
 	c.warnings = slices.Concat(defaults.Validate(), defaults.ValidateShared([]Route{c.route}), c.route.Validate(defaults))
-	if slices.ContainsFunc(c.warnings, func(m *report.Mistake) bool { return !m.Tolerated }) {
+	if slices.ContainsFunc(c.warnings, func(m *configcheck.Mistake) bool { return !m.Tolerated }) {
 		return false
 	}
 	c.resolved = newRoute(c.route, defaults)

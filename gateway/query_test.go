@@ -6,7 +6,7 @@ import (
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway/identity"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
@@ -39,7 +39,7 @@ func (g *rig) storedByRelease0180(key string, fingerprint, second []byte) {
 
 // fingerprintOfRelease0180 is that of a POST whose body is compared byte by byte.
 func fingerprintOfRelease0180(path, sortedQuery, media, body string) []byte {
-	d := rules.NewDigest()
+	d := protocol.NewDigest()
 	_, _ = d.Write([]byte{2})
 	for _, part := range []string{http.MethodPost, path, sortedQuery, media, body} {
 		d.Add([]byte(part))

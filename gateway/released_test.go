@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/gateway/identity"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/released"
 	"github.com/onced/onced/internal/tests/virtual"
 )
@@ -23,7 +23,7 @@ func (got identityRow) finds(was identityRow) bool {
 	if strings.Contains(got.response, "use a random key") {
 		return identity.Key{Stored: was.Claim.Key, Sent: was.Claim.Key}.IsPlain()
 	}
-	if was.isWebhook && was.Claim.Status == http.StatusBadRequest && got.Claim.Key == rules.HashedKey("order 7") {
+	if was.isWebhook && was.Claim.Status == http.StatusBadRequest && got.Claim.Key == protocol.HashedKey("order 7") {
 		return true // the release refused this id
 	}
 	// The releases sorted the values of a repeated parameter. The gateway tries such a fingerprint only if the

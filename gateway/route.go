@@ -7,7 +7,7 @@ import (
 
 	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/gateway/identity"
-	"github.com/onced/onced/internal/pool"
+	"github.com/onced/onced/internal/httppool"
 )
 
 // The settings of routes are those of package config.
@@ -78,6 +78,6 @@ func newSettlePaths(routes []*route) settlePaths {
 func (all settlePaths) has(x *exchange) bool {
 	return len(all) > 0 && slices.ContainsFunc(config.TidyPaths(x.r.URL), func(path string) bool {
 		strict, found := all[strings.ToLower(path)]
-		return strict || found && (x.route != nil || !pool.IsSafe(x.r.Method))
+		return strict || found && (x.route != nil || !httppool.IsSafe(x.r.Method))
 	})
 }

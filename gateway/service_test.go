@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/virtual"
 	"github.com/onced/onced/wire"
 )
@@ -53,7 +53,7 @@ func TestATokenWithALongNamespaceIsRefusedInWords(t *testing.T) {
 		g := startRig(t, 1, services("payments"))
 		text := fsm.TokenText("long", "1")
 		o, _, err := g.nodes[0].ChangeToken(t.Context(), &fsm.Command{Kind: fsm.Kind_CREATE_TOKEN, Token: &fsm.Token{
-			Id: "long", Name: "long", Namespace: strings.Repeat("n", rules.MaxKey), Role: fsm.Role_CLIENT, Secrets: []*fsm.Secret{{Digest: fsm.SecretDigest(text)}},
+			Id: "long", Name: "long", Namespace: strings.Repeat("n", protocol.MaxKey), Role: fsm.Role_CLIENT, Secrets: []*fsm.Secret{{Digest: fsm.SecretDigest(text)}},
 		}})
 		if err != nil || o.Code != fsm.Code_OK {
 			t.Fatal(o, err)

@@ -19,7 +19,7 @@ import (
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/gateway/identity"
-	"github.com/onced/onced/internal/engine"
+	"github.com/onced/onced/internal/holder"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
 )
@@ -339,7 +339,7 @@ func TestAnotherGatewaySettlesWhatADeadInstanceLeft(t *testing.T) {
 			rec, _ := g.nodes[1].Lookup(identity.DefaultNamespace, "k")
 			return rec.GetNote() != nil || rec.GetState() == fsm.State_COMPLETED
 		})
-		g.gateways[1].visitBlocked(t.Context(), func(a engine.UnknownAttempt) bool {
+		g.gateways[1].visitBlocked(t.Context(), func(a holder.UnknownAttempt) bool {
 			if a.JustChecked {
 				t.Error("a check without a response keeps the other gateway from checking")
 			}
@@ -467,7 +467,7 @@ func TestAServiceListsOnlyItsOwnBlockedKeys(t *testing.T) {
 				return len(all) == 3
 			})
 			var found []any
-			gateway.visitBlocked(t.Context(), func(lost engine.UnknownAttempt) bool { found = append(found, lost.Key); return true })
+			gateway.visitBlocked(t.Context(), func(lost holder.UnknownAttempt) bool { found = append(found, lost.Key); return true })
 			if own := (fsm.Key{Namespace: gateway.cfg.Service + "/default", Key: "k"}); len(found) != 1 || found[0] != own {
 				t.Errorf("%s finds %v", gateway.cfg.Service, found)
 			}

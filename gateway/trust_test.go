@@ -5,7 +5,7 @@ import (
 	"net/http"
 	"testing"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
@@ -20,7 +20,7 @@ func startChecked(t *testing.T, route Settings) (*rig, *ledger) {
 	}), service
 }
 
-var markedNone = says("none", rules.LedgerHeader, "200")
+var markedNone = says("none", protocol.LedgerHeader, "200")
 
 // During a rollout, the probe can reach an instance with a new ledger, and the check one with an old ledger.
 func TestAnUnmarkedNoneReleasesNoKey(t *testing.T) {
@@ -71,7 +71,7 @@ func TestAMarkedDeclineOfACheckIsRecordedDespiteNotRecorded(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		g, service := startChecked(t, Settings{Settle: "/outcome", NotRecorded: []int{402}})
-		service.answerWith(says("402", rules.LedgerHeader, "200"))
+		service.answerWith(says("402", protocol.LedgerHeader, "200"))
 		g.send(0, post("/charges?how=lost-after", "k", "x")).wants(402).first()
 		g.send(0, post("/charges?how=lost-after", "k", "x")).wants(402).replay()
 		service.wantsRuns(1)

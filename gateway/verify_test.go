@@ -9,13 +9,13 @@ import (
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway/config"
-	"github.com/onced/onced/internal/engine"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/holder"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
-// internal/rules tests every verdict. These tests show that a gateway gets the facts, and acts on the verdict.
+// internal/protocol tests every verdict. These tests show that a gateway gets the facts, and acts on the verdict.
 
 func TestAChangedResponseOfTheLedgerIsVerified(t *testing.T) {
 	t.Parallel()
@@ -30,7 +30,7 @@ func TestAChangedResponseOfTheLedgerIsVerified(t *testing.T) {
 				p.wantsCharges(order, 1, 1)
 			}
 			if oldMark {
-				eventually.True(t, "the advice", func() bool { return strings.Contains(p.log.String(), rules.MarkNamesNoStatus) })
+				eventually.True(t, "the advice", func() bool { return strings.Contains(p.log.String(), protocol.MarkNamesNoStatus) })
 				return
 			}
 			p.fail("form", confirms)
@@ -159,7 +159,7 @@ func TestAGatewaySeesThatAnotherHasJustCheckedAKey(t *testing.T) {
 		other := &Gateway{cluster: clock, routes: p.gateways[0].routes}
 		var skipped []bool
 		for _, clock.now = range []int64{notedAt + 1000, notedAt + 3_600_000} {
-			other.visitBlocked(t.Context(), func(a engine.UnknownAttempt) bool { skipped = append(skipped, a.JustChecked); return true })
+			other.visitBlocked(t.Context(), func(a holder.UnknownAttempt) bool { skipped = append(skipped, a.JustChecked); return true })
 		}
 		if !slices.Equal(skipped, []bool{true, false}) {
 			t.Errorf("after a second and an hour, the key counts as just checked: %v", skipped)

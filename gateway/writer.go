@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/gateway/upstream"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/wire"
 )
 
@@ -30,9 +30,9 @@ type responseWriter struct {
 	// upload is the request's body if it is streamed to the upstream, or nil.
 	upload *upstream.Upload
 	// pages says which web pages may read the gateway's own responses (CORS).
-	pages rules.Pages
+	pages protocol.Pages
 	// protocol decides how errors look. It is "" if they are problems (RFC 9457).
-	protocol protocol
+	protocol agentProtocol
 	// echoed are headers of the request that every response repeats.
 	echoed http.Header
 	// form: a browser has submitted a form, so errors are pages. login is where it logs in, if the
@@ -78,7 +78,7 @@ func (w *responseWriter) WriteHeader(status int) {
 		if len(w.cookies) > 0 { // first, as the service's own are newer, and the last one counts
 			w.Header()["Set-Cookie"] = slices.Concat(w.cookies, w.Header()["Set-Cookie"])
 		}
-		rules.KeepType(w.Header())
+		protocol.KeepType(w.Header())
 		if w.closeAfter || w.upload != nil && !w.upload.Ended.Load() {
 			w.Header().Set("Connection", "close")
 		}
@@ -121,7 +121,7 @@ func (w *responseWriter) closeGently() {
 }
 
 // refuse sends one of the gateway's own errors.
-func (w *responseWriter) refuse(p *rules.Problem) {
+func (w *responseWriter) refuse(p *protocol.Problem) {
 	if p == wire.UpstreamUnreachable {
 		wire.MarkUnsent(w.ResponseWriter)
 	}

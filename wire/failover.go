@@ -5,25 +5,25 @@ import (
 	"strconv"
 
 	"github.com/onced/onced/cluster"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
-// WithFailover serves callers that can try another node or gateway: see rules.FailoverHeader. next does
+// WithFailover serves callers that can try another node or gateway: see protocol.FailoverHeader. next does
 // not see that header. cutOff reports whether this node is partitioned from its peers.
 func WithFailover(next http.Handler, cutOff func() bool) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		values := r.Header[rules.FailoverHeader]
+		values := r.Header[protocol.FailoverHeader]
 		if len(values) == 0 {
 			next.ServeHTTP(w, r)
 			return
 		}
-		delete(r.Header, rules.FailoverHeader)
+		delete(r.Header, protocol.FailoverHeader)
 		fw := &failoverWriter{ResponseWriter: w, cutOff: cutOff, mode: values[0]}
 		switch {
-		case fw.mode == rules.FailoverClose && r.ContentLength < 0:
+		case fw.mode == protocol.FailoverClose && r.ContentLength < 0:
 			// The load balancer streams this body, so it could repeat the request only with a part of it.
 			next.ServeHTTP(w, r)
-		case fw.mode == rules.FailoverClose, fw.mode == rules.FailoverNginx:
+		case fw.mode == protocol.FailoverClose, fw.mode == protocol.FailoverNginx:
 			next.ServeHTTP(fw, r)
 		default:
 			next.ServeHTTP(fw, r.WithContext(fw.failover.Context(r.Context())))
@@ -47,7 +47,7 @@ func MarkHeld(w http.ResponseWriter) {
 	}
 }
 
-// failoverWriter writes the response to a request with rules.FailoverHeader.
+// failoverWriter writes the response to a request with protocol.FailoverHeader.
 type failoverWriter struct {
 	http.ResponseWriter
 	mode     string           // the header's value
@@ -55,35 +55,35 @@ type failoverWriter struct {
 	cutOff   func() bool
 	unsent   bool // see MarkUnsent
 	held     bool // see MarkHeld
-	bodiless bool // see rules.FailoverNginxNodes
+	bodiless bool // see protocol.FailoverNginxNodes
 }
 
 func (w *failoverWriter) WriteHeader(status int) {
 	gaveUp := w.failover.GaveUp()
 	if gaveUp || w.cutOff() {
-		w.Header().Set(rules.CutOffHeader, "true")
+		w.Header().Set(protocol.CutOffHeader, "true")
 	}
 	var retry, substitute int // the status after which the caller tries elsewhere, and what stands in for it otherwise
 	switch w.mode {
-	case rules.FailoverProxy:
+	case protocol.FailoverProxy:
 		retry, substitute = http.StatusTooEarly, http.StatusServiceUnavailable
-	case rules.FailoverNginx:
+	case protocol.FailoverNginx:
 		retry, substitute = http.StatusTooManyRequests, http.StatusServiceUnavailable
 	}
 	switch {
-	case w.unsent && w.mode == rules.FailoverClose:
+	case w.unsent && w.mode == protocol.FailoverClose:
 		panic(http.ErrAbortHandler)
-	case w.mode == rules.FailoverNginxNodes && status == http.StatusServiceUnavailable && (w.held || asksForAPause(w.Header())):
-		status, w.bodiless = rules.StatusOverloaded, true
+	case w.mode == protocol.FailoverNginxNodes && status == http.StatusServiceUnavailable && (w.held || asksForAPause(w.Header())):
+		status, w.bodiless = protocol.StatusOverloaded, true
 		w.Header().Set("Content-Length", "0")
 	case retry == 0:
 	case w.unsent:
-		w.Header().Set(rules.CutOffHeader, strconv.Itoa(status))
+		w.Header().Set(protocol.CutOffHeader, strconv.Itoa(status))
 		status = retry
 	case gaveUp && status == http.StatusServiceUnavailable:
 		status = retry
 	case status == retry:
-		w.Header().Set(rules.FailoverHeader, w.mode)
+		w.Header().Set(protocol.FailoverHeader, w.mode)
 		status = substitute
 	}
 	w.ResponseWriter.WriteHeader(status)

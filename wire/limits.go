@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/yield"
 )
 
@@ -54,7 +54,7 @@ func (l *Limiter[K]) InFlight() int {
 
 const (
 	// IdleTimeout and WriteTimeout limit the connections of clients.
-	IdleTimeout, WriteTimeout = rules.IdleTimeout, rules.WriteTimeout
+	IdleTimeout, WriteTimeout = protocol.IdleTimeout, protocol.WriteTimeout
 	// Piece is how much of an answer is written at once.
 	Piece = 32 << 10
 )

@@ -11,13 +11,13 @@ import (
 	"time"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // AnswerOf returns the answer to a request from the response in o's record. If the body was too
 // large to keep, the answer has Dropped set, and the digest of the response if the record has one.
 // After a replay, the record shares a large body with the answer (shared.go).
-func AnswerOf(o *fsm.Outcome) (*rules.Answer, error) {
+func AnswerOf(o *fsm.Outcome) (*protocol.Answer, error) {
 	response := o.Record.GetResponse()
 	a := Retention(o)
 	a.Status, a.Header, a.Dropped = int(response.GetStatus()), make(http.Header, len(response.GetHeaders())), response.GetBodyDropped()
@@ -44,8 +44,8 @@ func ForAnswer(r *fsm.Record) *fsm.Record {
 }
 
 // Retention returns an Answer that only says how long o's record is still kept, and whether it is a replay.
-func Retention(o *fsm.Outcome) *rules.Answer {
-	return &rules.Answer{Left: time.Duration(o.Record.GetExpiresAt()-o.Time) * time.Millisecond, Replayed: o.Code == fsm.Code_REPLAY}
+func Retention(o *fsm.Outcome) *protocol.Answer {
+	return &protocol.Answer{Left: time.Duration(o.Record.GetExpiresAt()-o.Time) * time.Millisecond, Replayed: o.Code == fsm.Code_REPLAY}
 }
 
 // retryAfter returns how many seconds a client should wait before it asks again about a claim in
@@ -65,34 +65,34 @@ func retryAfter(r *fsm.Record, now int64) int64 {
 func ProblemOfOutcome(o *fsm.Outcome) error {
 	switch o.Code {
 	case fsm.Code_IN_FLIGHT:
-		p := *rules.InProgress
+		p := *protocol.InProgress
 		p.RetryAfter = retryAfter(o.Record, o.Time)
 		return &p
 	case fsm.Code_REPLAY: // only a CANCEL gets here: the request has completed. For a claim, this is a success
-		return rules.CompletedWith(int(o.Record.GetResponse().GetStatus()))
+		return protocol.CompletedWith(int(o.Record.GetResponse().GetStatus()))
 	case fsm.Code_CREDENTIAL_CHANGED: // the caller has sent this key before, with another token (fsm/subject.go)
 		// o.Record, if any, has the state of that request. A retry helps only while its outcome is open.
 		// A released key is UNKNOWN too, but the service is no longer asked about it (fsm/mark.go).
 		mayBeSettled := o.Record.GetState() == fsm.State_UNKNOWN && !o.Record.Released
 		if o.Record.GetState() == fsm.State_CLAIMED || mayBeSettled {
-			return rules.CredentialChanged.WithRetry("the request may have run under an earlier token, and its outcome is not known yet: do not use a new key, but send the same request again later")
+			return protocol.CredentialChanged.WithRetry("the request may have run under an earlier token, and its outcome is not known yet: do not use a new key, but send the same request again later")
 		}
-		return rules.CredentialChanged
+		return protocol.CredentialChanged
 	case fsm.Code_KEY_REUSED:
-		return rules.KeyReused
+		return protocol.KeyReused
 	case fsm.Code_OUTCOME_UNKNOWN:
 		if o.RestoredFence != 0 { // the record may have been lost when a backup was restored
-			return rules.LostInRestore
+			return protocol.LostInRestore
 		}
-		return rules.OutcomeUnknown
+		return protocol.OutcomeUnknown
 	case fsm.Code_STALE_FENCE:
-		return rules.StaleFence
+		return protocol.StaleFence
 	case fsm.Code_NOT_FOUND:
 		return KeyUnknown
 	case fsm.Code_TOO_LATE, fsm.Code_NOT_BOUND: // the command expired, or the cluster is still forming: it had no effect
-		return rules.Unavailable
+		return protocol.Unavailable
 	case fsm.Code_REFUSED:
-		return rules.BadRequest.With(o.Reason)
+		return protocol.BadRequest.With(o.Reason)
 	}
 	return fmt.Errorf("outcome %v has no response", o.Code)
 }
@@ -101,9 +101,9 @@ func ProblemOfOutcome(o *fsm.Outcome) error {
 func ProblemOfCancel(o *fsm.Outcome) error {
 	err := ProblemOfOutcome(o)
 	if o.Code == fsm.Code_OUTCOME_UNKNOWN && o.Record != nil && o.Record.OnLapse == fsm.OnLapse_RETRY { // a retry is not blocked
-		return rules.OutcomeUnknown.With("an earlier attempt may have taken effect: nothing was cancelled. Send the request again to get its response")
+		return protocol.OutcomeUnknown.With("an earlier attempt may have taken effect: nothing was cancelled. Send the request again to get its response")
 	}
-	if p, ok := errors.AsType[*rules.Problem](err); ok {
+	if p, ok := errors.AsType[*protocol.Problem](err); ok {
 		return p.ForCancellation()
 	}
 	return err

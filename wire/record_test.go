@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // The claims have a lease of 15 s.
@@ -25,7 +25,7 @@ func TestAClaimIsAskedForAgainAfterAsLongAsItHasStood(t *testing.T) {
 	} {
 		now := int64(begun) + c.since
 		r := &fsm.Record{State: fsm.State_CLAIMED, Attempt: c.attempt, CreatedAt: begun, Lease: lease, LeaseExpiresAt: now - c.renewed + lease}
-		var p *rules.Problem
+		var p *protocol.Problem
 		if err := ProblemOfOutcome(&fsm.Outcome{Code: fsm.Code_IN_FLIGHT, Record: r, Time: now}); !errors.As(err, &p) || p.RetryAfter != c.want {
 			t.Errorf("%s: got %v, Retry-After %d, want %d", name, err, p.RetryAfter, c.want)
 		}

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/internal/cert"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // secureAt serves, over TLS, whether each request has come over TLS.
@@ -79,7 +79,7 @@ func TestASecurePortAnswersInWhatItIsAsked(t *testing.T) {
 	}{{false, 400, "this port speaks TLS: use https://"}, {true, 200, ""}} {
 		addr, trusted := secureAt(t, test.migration)
 		status, body := ask(t, dial(t, addr), plainGet)
-		if want := string(rules.BadRequest.With(test.problem).JSON()); test.problem != "" && body != want || test.problem == "" && body != "false" || status != test.status {
+		if want := string(protocol.BadRequest.With(test.problem).JSON()); test.problem != "" && body != want || test.problem == "" && body != "false" || status != test.status {
 			t.Errorf("plain text, migration %v: %d %s", test.migration, status, body)
 		}
 		secure := tls.Client(dial(t, addr), trusted)

@@ -5,7 +5,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/onced/onced/internal/hosts"
+	"github.com/onced/onced/internal/dnscache"
 )
 
 // A node caches the IP addresses of its peers' host names. An election must not depend on a name
@@ -20,7 +20,7 @@ const (
 )
 
 // overTCP returns the defaults of Config.Dial and Config.resolve. Both look host names up in names.
-func overTCP(names *hosts.Cache) (func(context.Context, string) (net.Conn, error), func(context.Context, string) ([]string, error)) {
+func overTCP(names *dnscache.Cache) (func(context.Context, string) (net.Conn, error), func(context.Context, string) ([]string, error)) {
 	dialer := names.Dialer(new(net.Dialer).DialContext)
 	dial := func(ctx context.Context, addr string) (net.Conn, error) { return dialer(ctx, "tcp", addr) }
 	resolve := func(ctx context.Context, addr string) ([]string, error) {

@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"github.com/onced/onced/cmd/onced/internal/console"
-	routeconfig "github.com/onced/onced/gateway/config"
-	"github.com/onced/onced/internal/config"
+	"github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/internal/configcheck"
 )
 
 // This file has `onced config print` and `onced config gateway`. Their output is a configuration file with
@@ -48,7 +48,7 @@ func (c *configGatewayCmd) Run(s *console.Session) error {
 
 // printSettings prints a line for each setting, with its origin, then the routes, what is in force on each, and the
 // warnings. If a mistake would prevent the start, it prints nothing and returns the error.
-func (c *sharedFlags) printSettings(w io.Writer, all config.Mistakes) error {
+func (c *sharedFlags) printSettings(w io.Writer, all configcheck.Mistakes) error {
 	warnings, err := c.judge(all)
 	if err != nil {
 		return err
@@ -74,7 +74,7 @@ func (c *sharedFlags) printSettings(w io.Writer, all config.Mistakes) error {
 	}
 	for _, m := range c.notInForce() {
 		at := m.At
-		m.At = config.Origin{} // it goes at the end of the line, like every origin
+		m.At = configcheck.Origin{} // it goes at the end of the line, like every origin
 		printLine(&out, "# Not in force on "+console.OneLine(m), at)
 	}
 	for _, warning := range warnings {
@@ -84,7 +84,7 @@ func (c *sharedFlags) printSettings(w io.Writer, all config.Mistakes) error {
 	return err
 }
 
-func printLine(out *strings.Builder, text string, from config.Origin) {
+func printLine(out *strings.Builder, text string, from configcheck.Origin) {
 	fmt.Fprintf(out, "%-47s # %s\n", text, from)
 }
 
@@ -92,7 +92,7 @@ func printLine(out *strings.Builder, text string, from config.Origin) {
 // follows from both. Any other route stays as it was written, so that its digest (requestSettings) stays too.
 func (r *appliedRoute) printYAML(out *strings.Builder) {
 	indent, printed := "  - ", map[string]bool{}
-	line := func(name, value string, from config.Origin) {
+	line := func(name, value string, from configcheck.Origin) {
 		if !printed[name] {
 			printLine(out, indent+name+": "+value, from)
 			indent, printed[name] = "    ", true
@@ -120,7 +120,7 @@ func (r *appliedRoute) printInForce(out *strings.Builder) {
 	printLine(out, "# In force on route "+printablePath(r.Path), r.place())
 	for _, s := range routeFlags() {
 		name := s.flag.Name
-		matters := r.inForce.Key != routeconfig.KeyOff || name == "key" || name == "methods"
+		matters := r.inForce.Key != config.KeyOff || name == "key" || name == "methods"
 		if matters && name != "path" && !s.in(&r.inForce).IsZero() {
 			printLine(out, "#   "+name+" = "+s.text(&r.inForce), r.source(s))
 		}

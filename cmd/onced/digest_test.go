@@ -5,7 +5,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/gateway"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // The digests are those that release 0.3.0 reports for these files. Others would raise an alert
@@ -22,7 +22,7 @@ routes:
 - {path: "/hooks/{id}", key-field: event.id, namespace: shared, on-lapse: retry, not-recorded: [400], methods: [PUT]}
 `,
 	} {
-		if settings := parseGateway(t, file).requestSettings(); rules.HashHex(settings, 4) != want {
+		if settings := parseGateway(t, file).requestSettings(); protocol.HashHex(settings, 4) != want {
 			t.Errorf("the digest of %s is not %s", settings, want)
 		}
 	}

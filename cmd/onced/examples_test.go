@@ -14,7 +14,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	routeconfig "github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/gateway/identity"
 )
 
@@ -88,8 +88,8 @@ func TestEveryExampleConfigurationIsSafe(t *testing.T) {
 			parsed, _ := parseFileOnly("gateway", path)
 			router := identity.NewRouter("shop", parsed.Gateway.gatewayRoutes(), parsed.Gateway.Default)
 			for _, rt := range router.Routes[:len(router.Routes)-1] {
-				isForAgents := rt.Errors == routeconfig.ACP || rt.Errors == routeconfig.UCP // their protocols define the scope
-				if rt.Key != routeconfig.KeyOff && !isForAgents && !survivesRenewal(t, router, rt) {
+				isForAgents := rt.Errors == config.ACP || rt.Errors == config.UCP // their protocols define the scope
+				if rt.Key != config.KeyOff && !isForAgents && !survivesRenewal(t, router, rt) {
 					t.Errorf("%s: on the route %s, a retry with a renewed token runs again", file, rt.Path)
 				}
 			}

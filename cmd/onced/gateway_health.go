@@ -11,7 +11,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/promhttp"
 
 	"github.com/onced/onced/gateway"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // gatewayReadyPath is /readyz on the port for clients. Caddy cannot check another port for each gateway.
@@ -48,9 +48,9 @@ func readyHandler(ctx context.Context, nodes gateway.Cluster) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		switch {
 		case ctx.Err() != nil:
-			rules.Unavailable.With("this gateway is stopping").Write(w)
+			protocol.Unavailable.With("this gateway is stopping").Write(w)
 		case len(nodes.Meta().GetClusterId()) == 0:
-			rules.Unavailable.With("this gateway has not reached the cluster yet").Write(w)
+			protocol.Unavailable.With("this gateway has not reached the cluster yet").Write(w)
 		default:
 			sendHealth(w, "ready")
 		}
@@ -67,7 +67,7 @@ func (s *gatewayServer) withUpstreamCheck(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		asked := (r.URL.Path == "/readyz" || r.URL.Path == gatewayReadyPath) && r.Header.Get("Onced-Check") == "upstream"
 		if asked && !s.gateway.ServiceIsUp(r.Context()) {
-			rules.Unavailable.With("every upstream of this gateway is unreachable, or fails its health check").Write(w)
+			protocol.Unavailable.With("every upstream of this gateway is unreachable, or fails its health check").Write(w)
 			return
 		}
 		next.ServeHTTP(w, r)

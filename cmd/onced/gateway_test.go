@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/cluster/status"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/loopback"
 )
 
@@ -16,7 +16,7 @@ func TestOneAddressMayMeanAnotherServiceOnEachHost(t *testing.T) {
 		"http://127.0.0.1:9900": false, "http://[::1]:9900": false, "http://localhost": false, "http://payments": false,
 	} {
 		u, err := url.Parse(address)
-		if same := upstreamDigest([]*url.URL{u}) == rules.HashHex(address, 8); err != nil || same != onEveryHost {
+		if same := upstreamDigest([]*url.URL{u}) == protocol.HashHex(address, 8); err != nil || same != onEveryHost {
 			t.Errorf("%s: the same on every host: %v (%v)", address, same, err)
 		}
 	}

@@ -127,7 +127,7 @@ func errorRows(t *testing.T) (rows []string) {
 		}
 		return false
 	}
-	for _, name := range []string{"../../wire/problem.go", "../../internal/rules/problem.go"} {
+	for _, name := range []string{"../../wire/problem.go", "../../internal/protocol/problem.go"} {
 		file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.SkipObjectResolution)
 		if err != nil {
 			t.Fatal(err)

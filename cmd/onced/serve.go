@@ -21,10 +21,10 @@ import (
 	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/cert"
-	"github.com/onced/onced/internal/config"
+	"github.com/onced/onced/internal/configcheck"
 	"github.com/onced/onced/internal/link"
 	"github.com/onced/onced/internal/logging"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/timers"
 	"github.com/onced/onced/wire"
 )
@@ -109,7 +109,7 @@ func (c *serveCmd) Run(s *console.Session) error {
 // setUpProcess is the first step of both a node and a gateway. It fails if the settings have
 // mistakes, and logs those that are tolerated. It tunes the garbage collector, and returns the log
 // and a registry with the metrics of the process. files are those that the process has read so far.
-func (c *sharedFlags) setUpProcess(s *console.Session, mistakes config.Mistakes, files ...string) (*slog.Logger, *prometheus.Registry, error) {
+func (c *sharedFlags) setUpProcess(s *console.Session, mistakes configcheck.Mistakes, files ...string) (*slog.Logger, *prometheus.Registry, error) {
 	warnings, err := c.judge(mistakes)
 	if err != nil {
 		return nil, nil, &settingsError{err}
@@ -137,7 +137,7 @@ func (c *sharedFlags) logWarnings(log *slog.Logger, warnings []error) {
 func (c *serveCmd) settingsInfo() prometheus.Collector {
 	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
 		Name: "onced_settings_info", Help: "Always 1. The label is a digest of --ttl, --lease and --unique, which must be the same on all nodes.",
-		ConstLabels: prometheus.Labels{"digest": rules.HashHex(c.settingsForKeys(), 4)},
+		ConstLabels: prometheus.Labels{"digest": protocol.HashHex(c.settingsForKeys(), 4)},
 	}, func() float64 { return 1 })
 }
 

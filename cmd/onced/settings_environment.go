@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/onced/onced/internal/config"
+	"github.com/onced/onced/internal/configcheck"
 )
 
 // This file reads the settings of serve and gateway from the environment.
@@ -47,7 +47,7 @@ func (c *sources) takeVariables(variables map[string]string, withGateway bool) {
 				delete(c.given, name)
 			}
 			c.noteGiven(name, text)
-			at := config.Origin{Source: "environment " + variable}
+			at := configcheck.Origin{Source: "environment " + variable}
 			// A mistake in the variable does not matter if the command line overrides it.
 			if err := c.set(flag, text, at); err != nil && c.origins[flag.Name] != fromFlag {
 				c.wrong.Add(true, "", "%w", err).At = at

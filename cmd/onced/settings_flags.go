@@ -14,9 +14,9 @@ import (
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/gateway"
-	routeconfig "github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/cert"
-	"github.com/onced/onced/internal/config"
+	"github.com/onced/onced/internal/configcheck"
 	"github.com/onced/onced/wire"
 )
 
@@ -80,13 +80,13 @@ type sharedFlags struct {
 func (c *sharedFlags) AfterApply() error {
 	own := gateway.Route{Preset: c.Default.Preset, Same: c.Default.Same, Recorded: c.Default.Recorded, Unknown: c.Default.Unknown}
 	for _, supplied := range presetFlags(own, gateway.Defaults.Default) {
-		if flag := c.find("gateway-" + supplied.Name); flag != nil && c.origins[flag.Name] == (config.Origin{}) {
+		if flag := c.find("gateway-" + supplied.Name); flag != nil && c.origins[flag.Name] == (configcheck.Origin{}) {
 			flag.Target.Set(supplied.Target)
 			c.origins[flag.Name] = fromPreset(c.Default.Preset)
 		}
 	}
 	if _, set := c.origins[c.find("gateway-namespace").Name]; !set && c.Default.CallerURL != "" {
-		c.Default.Namespace = routeconfig.CallerNamespace
+		c.Default.Namespace = config.CallerNamespace
 	}
 	return nil
 }

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/onced/onced/gateway"
-	routeconfig "github.com/onced/onced/gateway/config"
-	"github.com/onced/onced/internal/config"
+	"github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/internal/configcheck"
 )
 
 // This file compares what the user wrote with what is in force on each route. The nearest line wins: the
@@ -49,13 +49,13 @@ func (c *sharedFlags) apply(r *fileRoute) *appliedRoute {
 	a := &appliedRoute{fileRoute: r, top: c}
 	a.written, a.inForce = r.Compare(c.Default)
 	if a.scopedByCallerURL() {
-		a.written.Namespace = routeconfig.CallerNamespace
+		a.written.Namespace = config.CallerNamespace
 	}
 	return a
 }
 
 // topOrigin returns where the top level has a setting of routes from, and whether the user wrote it.
-func (c *sharedFlags) topOrigin(name string) (at config.Origin, written bool) {
+func (c *sharedFlags) topOrigin(name string) (at configcheck.Origin, written bool) {
 	if flag := c.find("gateway-" + name); flag != nil { // only routes have path and methods
 		at, written = c.origins[flag.Name]
 	}
@@ -70,7 +70,7 @@ func (r *appliedRoute) scopedByCallerURL() bool {
 }
 
 // nearestLine returns the name and origin of the line that sets s for the route, and whether the user wrote one.
-func (r *appliedRoute) nearestLine(s routeFlag) (name string, at config.Origin, written bool) {
+func (r *appliedRoute) nearestLine(s routeFlag) (name string, at configcheck.Origin, written bool) {
 	if name = s.flag.Name; r.has(name) {
 		return name, r.origins[name], true
 	}
@@ -82,24 +82,24 @@ func (r *appliedRoute) nearestLine(s routeFlag) (name string, at config.Origin, 
 }
 
 // place returns the line at which the route begins. The default route has none.
-func (r *appliedRoute) place() config.Origin {
+func (r *appliedRoute) place() configcheck.Origin {
 	if r.Path == defaultRoute {
-		return config.Origin{}
+		return configcheck.Origin{}
 	}
 	return r.top.at(r.line)
 }
 
 // notInForce returns a warning for each written value that a route does not get.
-func (c *sharedFlags) notInForce() (all config.Mistakes) {
+func (c *sharedFlags) notInForce() (all configcheck.Mistakes) {
 	for r := range c.appliedRoutes {
-		if r.inForce.Key == routeconfig.KeyOff { // it only forwards, so its other values do not matter
+		if r.inForce.Key == config.KeyOff { // it only forwards, so its other values do not matter
 			all.Advise(r.Path != defaultRoute && !r.has("key"), "", "route %s: it inherits key off from the top level, so it protects nothing, and every retry runs again: "+
 				"set key on the route, to required, optional or off", r.Path).At = r.place()
 			continue
 		}
 		for _, s := range routeFlags() {
 			name, at, written := r.nearestLine(s)
-			intended := name == "key" && r.written.Key == routeconfig.KeyOff // it means: protect only the routes with a preset
+			intended := name == "key" && r.written.Key == config.KeyOff // it means: protect only the routes with a preset
 			if !written || intended || s.equal(&r.written, &r.inForce) {
 				continue
 			}
@@ -115,7 +115,7 @@ func (c *sharedFlags) notInForce() (all config.Mistakes) {
 }
 
 // source returns where the value of s that is in force comes from.
-func (r *appliedRoute) source(s routeFlag) config.Origin {
+func (r *appliedRoute) source(s routeFlag) configcheck.Origin {
 	supplied := r.FromPreset(r.top.Default)
 	_, at, written := r.nearestLine(s)
 	asWritten := s.equal(&r.written, &r.inForce)
@@ -137,7 +137,7 @@ func (r *appliedRoute) source(s routeFlag) config.Origin {
 			cause := other.flag.Name + " " + other.text(level)
 			other.in(level).SetZero()
 			if _, without := own.Compare(top.Settings); !s.equal(&without, &r.inForce) {
-				return config.Origin{Source: "follows from " + cause}
+				return configcheck.Origin{Source: "follows from " + cause}
 			}
 		}
 	}
@@ -177,7 +177,7 @@ func (r *appliedRoute) canState(s routeFlag, from *gateway.Route) bool {
 	}
 	s.in(&stated).Set(value)
 	_, inForce := stated.Compare(r.top.Default)
-	return !value.IsZero() && s.equal(&inForce, from) && !slices.ContainsFunc(stated.Validate(r.top.Default), func(m *config.Mistake) bool {
+	return !value.IsZero() && s.equal(&inForce, from) && !slices.ContainsFunc(stated.Validate(r.top.Default), func(m *configcheck.Mistake) bool {
 		return slices.Contains(m.Names, s.flag.Name)
 	})
 }

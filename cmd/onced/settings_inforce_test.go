@@ -12,9 +12,9 @@ import (
 	"testing"
 
 	"github.com/onced/onced/gateway"
-	routeconfig "github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/gateway/identity"
-	"github.com/onced/onced/internal/config"
+	"github.com/onced/onced/internal/configcheck"
 	"github.com/onced/onced/internal/logging"
 	"github.com/onced/onced/internal/tests/loopback"
 )
@@ -53,7 +53,7 @@ func TestEveryWrittenValueIsInForceOrReported(t *testing.T) {
 					lost, report := s.text(&rt.Route) != written, fmt.Sprintf("route %s: %s ", rt.Path, name)
 					switch { // where the gateway does not simply use the field
 					case name == "caller-url":
-						lost = lost || rt.CallerURL != "" && !rt.Scope.Has(routeconfig.CallerNamespace)
+						lost = lost || rt.CallerURL != "" && !rt.Scope.Has(config.CallerNamespace)
 					case name == "canonical":
 						lost = lost || written == "false" && len(rt.Ignore) > 0
 					case name == "key" && value == "off":
@@ -75,7 +75,7 @@ func TestEveryWrittenValueIsInForceOrReported(t *testing.T) {
 }
 
 // warnedAtStart returns what a gateway or node logs about its settings, and fails if it would not start.
-func warnedAtStart(t *testing.T, c *sharedFlags, all config.Mistakes) string {
+func warnedAtStart(t *testing.T, c *sharedFlags, all configcheck.Mistakes) string {
 	t.Helper()
 	var log strings.Builder
 	warnings, err := c.judge(all)

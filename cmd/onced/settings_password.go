@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/onced/onced/internal/config"
+	"github.com/onced/onced/internal/configcheck"
 )
 
 // This file keeps passwords out of the messages about settings. No setting accepts an address with a
@@ -17,7 +17,7 @@ var addressSettings = strings.Fields("http-addr raft-addr raft-advertise peers j
 	"upstream upstream-health caller-url cors-origins settle path")
 
 // passwordMistakes returns a mistake for each setting, also of a route, whose address has a password.
-func (c *sources) passwordMistakes() (all config.Mistakes) {
+func (c *sources) passwordMistakes() (all configcheck.Mistakes) {
 	check := func(s *flagSet, place string) {
 		for _, flag := range s.flags {
 			name := strings.TrimPrefix(flag.Name, "gateway-")

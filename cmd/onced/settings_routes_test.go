@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/gateway"
-	routeconfig "github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/gateway/config"
 )
 
 // everySetting is a part of a file. Its first route has all settings.
@@ -51,10 +51,10 @@ func TestEverySettingOfARouteIsTaken(t *testing.T) {
 		t.Fatal(err)
 	}
 	want := gateway.Route{Path: "/orders/{id:[0-9]+}/capture", Methods: []string{"POST", "PUT"},
-		Key: routeconfig.KeyRequired, KeyField: "payment.id", OnLapse: "retry",
+		Key: config.KeyRequired, KeyField: "payment.id", OnLapse: "retry",
 		TTL: 48 * time.Hour, Lease: 20 * time.Second, Timeout: 90 * time.Second, MaxRequest: 2 << 20, MaxResponse: 4096,
 		KeepHeaders: []string{"X-Charge", "x-other"}, Ignore: []string{"sent_at", "null"}, Canonical: yes(),
-		Namespace: "authorization,optional-header:X-Account", NotRecorded: []int{409, 418}, Recorded: []int{429}, CORSOrigins: []string{"https://shop.example"}, Settle: routeconfig.SettleOff, Wait: 10 * time.Second, Errors: "acp"}
+		Namespace: "authorization,optional-header:X-Account", NotRecorded: []int{409, 418}, Recorded: []int{429}, CORSOrigins: []string{"https://shop.example"}, Settle: config.SettleOff, Wait: 10 * time.Second, Errors: "acp"}
 	if len(c.routes) != 2 || !reflect.DeepEqual(c.routes[0].Route, want) {
 		t.Errorf("got %+v, want %+v", c.routes, want)
 	}

@@ -6,13 +6,13 @@ import (
 	"unicode/utf8"
 
 	"github.com/onced/onced/api"
-	"github.com/onced/onced/internal/config"
+	"github.com/onced/onced/internal/configcheck"
 	"github.com/onced/onced/wire"
 )
 
 // uniqueMistakes returns everything that is wrong with --unique. A doubtful name is certainly wrong only for a node
 // that founds a cluster. Any other node checks at its start whether the cluster uses the name.
-func (c *serveCmd) uniqueMistakes() (m config.Mistakes) {
+func (c *serveCmd) uniqueMistakes() (m configcheck.Mistakes) {
 	doubtful := c.doubtfulUnique()
 	founds := c.Join == "" && !c.AwaitBootstrap && !isInUse(c.DataDir)
 	for _, name := range c.Unique {

@@ -20,9 +20,9 @@ import (
 	"github.com/alecthomas/kong"
 
 	"github.com/onced/onced/cluster"
-	routeconfig "github.com/onced/onced/gateway/config"
+	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/input"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // This file parses the values of flags (durations, sizes, paths, lists), and prints them as YAML.
@@ -93,7 +93,7 @@ func (m tidied) Decode(ctx *kong.DecodeContext, target reflect.Value) error {
 func valueMappers() []kong.Option {
 	return []kong.Option{
 		mapText(pathType, asPath), mapText(sizeType, parseSize), mapText(peersType, parsePeers), mapText(statusesType, parseStatuses),
-		kong.TypeMapper(reflect.TypeFor[time.Duration](), textMapper("duration", rules.ParseDuration)),
+		kong.TypeMapper(reflect.TypeFor[time.Duration](), textMapper("duration", protocol.ParseDuration)),
 	}
 }
 
@@ -125,7 +125,7 @@ func parseStatuses(text string) (all []int, err error) {
 		case err != nil, isClass && (n < 3 || n > 5):
 			return nil, fmt.Errorf("%q is not a status: use a number such as 404, or 3xx, 4xx or 5xx", item)
 		case isClass:
-			all = append(all, routeconfig.StatusClass(n)...)
+			all = append(all, config.StatusClass(n)...)
 		default:
 			all = append(all, n)
 		}

@@ -35,9 +35,9 @@ import (
 
 	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/gateway/upstream"
+	"github.com/onced/onced/internal/httppool"
 	"github.com/onced/onced/internal/loglimit"
-	"github.com/onced/onced/internal/pool"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/wire"
 )
 
@@ -60,7 +60,7 @@ type Config struct {
 type Callers struct {
 	Config
 	cache
-	pools map[string]*pool.Pool // by caller-url, if that names a host. A mere path goes to the service
+	pools map[string]*httppool.Pool // by caller-url, if that names a host. A mere path goes to the service
 
 	failureLog, cookieLog loglimit.Throttle
 	worked                sync.Map // has each *identity.Route for which caller-url has named a caller
@@ -68,7 +68,7 @@ type Callers struct {
 
 // New returns the Callers for some routes. Close it after use.
 func New(cfg Config, routes []*identity.Route) *Callers {
-	c := &Callers{Config: cfg, pools: map[string]*pool.Pool{}}
+	c := &Callers{Config: cfg, pools: map[string]*httppool.Pool{}}
 	for _, r := range routes {
 		if r.CallerURL != "" && r.CallerURL[0] != '/' && c.pools[r.CallerURL] == nil {
 			c.pools[r.CallerURL] = cfg.Service.NewPool()
@@ -94,7 +94,7 @@ type result struct {
 
 // Refusal is the error for a client whose caller is not known.
 type Refusal struct {
-	problem    *rules.Problem
+	problem    *protocol.Problem
 	Why        string   // for operators. It has nothing of the response's body
 	Challenges []string // the service's WWW-Authenticate
 	Unsent     bool     // no instance of the service could be reached
@@ -107,7 +107,7 @@ func (r *Refusal) Unwrap() error { return r.problem }
 
 var (
 	// callerUnknown is the error if the service neither names the caller nor rejects the credentials.
-	callerUnknown   = rules.Unavailable.WithTitle("The caller could not be identified").With("the identity request to the service failed: nothing was claimed, send the same request again")
+	callerUnknown   = protocol.Unavailable.WithTitle("The caller could not be identified").With("the identity request to the service failed: nothing was claimed, send the same request again")
 	callerRejected  = wire.Unauthenticated.With("the service does not accept these credentials: nothing was claimed. Renew them, and send the same request again, with the same key")
 	callerForbidden = wire.Forbidden.With("the service does not allow these credentials: nothing was claimed")
 )

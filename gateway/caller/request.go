@@ -8,7 +8,7 @@ import (
 	"strings"
 
 	"github.com/onced/onced/gateway/config"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // Logins check more than the credential: Flask-Login compares User-Agent and X-Forwarded-For with
@@ -72,7 +72,7 @@ func (x *Request) use(name string) headerUse {
 			return withheld
 		}
 		return identifying
-	case rules.KeyHeader, config.AllowSameHeader, "Prefer", "Expect", "Range", "Accept-Encoding", "Dpop":
+	case protocol.KeyHeader, config.AllowSameHeader, "Prefer", "Expect", "Range", "Accept-Encoding", "Dpop":
 		return withheld
 	case "Via", "X-Forwarded-For", "X-Real-Ip", "X-Amz-Cf-Id", "X-Request-Start", "X-Queue-Start":
 		return sentOnly

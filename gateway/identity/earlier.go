@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"github.com/onced/onced/gateway/config"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/wire"
 )
 
@@ -110,7 +110,7 @@ func (rt *Route) sourcesBeforeCaller(h http.Header) (list config.Sources, alone 
 func (rt *Route) mayNameUser(h http.Header) bool {
 	for name := range h {
 		inNamespace := slices.ContainsFunc(rt.Scope, func(s config.Source) bool { return strings.EqualFold(s.Name, name) })
-		if inNamespace || name == "User-Agent" || name == rules.KeyHeader || strings.EqualFold(name, rt.KeyHeader) || strings.HasPrefix(name, "Sec-") {
+		if inNamespace || name == "User-Agent" || name == protocol.KeyHeader || strings.EqualFold(name, rt.KeyHeader) || strings.HasPrefix(name, "Sec-") {
 			continue
 		}
 		for word := range strings.SplitSeq(name, "-") {

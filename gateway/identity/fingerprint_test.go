@@ -13,7 +13,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/gateway/config"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 func routeWith(s config.Settings) *Route {
@@ -92,7 +92,7 @@ func FuzzKeyAndFingerprintOfABody(f *testing.F) {
 			t.Fatal("no fingerprint")
 		}
 		key, err := jsonKey([]byte(body), "payment.id")
-		if err == nil && rules.CheckKey(key) != nil || err != nil && !errors.Is(err, rules.KeyMissing) && !errors.Is(err, rules.KeyInvalid) {
+		if err == nil && protocol.CheckKey(key) != nil || err != nil && !errors.Is(err, protocol.KeyMissing) && !errors.Is(err, protocol.KeyInvalid) {
 			t.Fatalf("key %q, %v", key, err)
 		}
 	})

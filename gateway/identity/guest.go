@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"github.com/onced/onced/gateway/config"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // The default scope expects Authorization to tell callers apart. It fails to do that for guests, who send
@@ -29,9 +29,9 @@ func (s scope) checkPlainKey(r Request) error {
 	sharesPassword := strings.EqualFold(scheme, "Basic") && r.Sent.Header.Get("Cookie") != "" && !slices.ContainsFunc(s.sources, namesCallerToo)
 	switch {
 	case !s.namesCaller() && r.Key.IsPlain():
-		return rules.NamespaceRequired.With("the request has no Authorization" + plainKeyAdvice)
+		return protocol.NamespaceRequired.With("the request has no Authorization" + plainKeyAdvice)
 	case sharesPassword && r.Key.IsPlain():
-		return rules.NamespaceRequired.With("the request has a cookie, and a Basic password that users may share" + plainKeyAdvice)
+		return protocol.NamespaceRequired.With("the request has a cookie, and a Basic password that users may share" + plainKeyAdvice)
 	}
 	return nil
 }

@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"github.com/onced/onced/gateway/config"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // Frameworks send many spellings of a path to one handler. A route for /charges matches none of these:
@@ -48,7 +48,7 @@ type Router struct {
 
 // NewRouter returns the router of a service. The routes must be valid. defaults has what they leave out.
 func NewRouter(service string, routes []config.Route, defaults config.Settings) *Router {
-	all := &Router{service: service, serviceSubject: subjectID(rules.NewDigest().Add([]byte(service)))}
+	all := &Router{service: service, serviceSubject: subjectID(protocol.NewDigest().Add([]byte(service)))}
 	for i, written := range slices.Concat(routes, []config.Route{{Path: "default"}}) {
 		r := written.Effective(defaults)
 		rt := &Route{Route: r, Index: i, Scope: r.Sources(), DeclaresLedger: written.DeclaresLedger(), comparison: comparisonOf(r.Settings), methods: r.AllMethods()}
@@ -128,7 +128,7 @@ func (all *Router) Match(r *http.Request) Match {
 // PUT and PATCH to one handler.
 func (rt *Route) takesMethod(method string, h http.Header) bool {
 	if method == http.MethodPut && len(rt.Methods) == 0 {
-		return h.Get(rules.KeyHeaderOf(h, rt.KeyHeader)) != "" || rt.KeyField != "" && rt.HasPreset() // the body is not read yet
+		return h.Get(protocol.KeyHeaderOf(h, rt.KeyHeader)) != "" || rt.KeyField != "" && rt.HasPreset() // the body is not read yet
 	}
 	return slices.Contains(rt.methods, method)
 }

@@ -16,7 +16,7 @@ import (
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/cert"
-	"github.com/onced/onced/internal/engine"
+	"github.com/onced/onced/internal/holder"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
 	"github.com/onced/onced/wire"
@@ -174,7 +174,7 @@ func TestPlainTextAndTLSAreToldApart(t *testing.T) {
 func TestANameStandsForAllItsAddresses(t *testing.T) {
 	t.Parallel()
 	var answer atomic.Pointer[[]string]
-	c := &Cluster{Tasks: engine.NewTasks(), log: testLog(t), cfg: Config{lookup: func(context.Context, string) ([]string, error) {
+	c := &Cluster{Tasks: holder.NewTasks(), log: testLog(t), cfg: Config{lookup: func(context.Context, string) ([]string, error) {
 		if answer.Load() == nil {
 			return nil, errors.New("no such host")
 		}

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
 )
@@ -50,7 +50,7 @@ func TestTheLineLeavesANodeThatFailsItsClaims(t *testing.T) {
 		nodes[0].put(onCommands(func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
 			refused.Add(1)
 			time.Sleep(500 * time.Millisecond)
-			rules.Overloaded.Write(w)
+			protocol.Overloaded.Write(w)
 		}))
 		eventually.True(t, "the first node to be ready", func() bool { return c.Ready() == nil })
 		nodes[1].put(nil)

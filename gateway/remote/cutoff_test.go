@@ -15,7 +15,7 @@ import (
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
 	"github.com/onced/onced/wire"
@@ -90,7 +90,7 @@ func (w behindCable) Write(b []byte) (int, error) {
 func (s *island) charger(t *testing.T, c gateway.Cluster, cutOff func() bool) (charge func(key string) string, reconnect func()) {
 	var runs atomic.Int64
 	service := virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.Header.Get(rules.KeyHeader) == "k" && runs.Add(1) == 1 {
+		if r.Header.Get(protocol.KeyHeader) == "k" && runs.Add(1) == 1 {
 			s.cut.Store(true)
 		}
 		fmt.Fprintf(w, "run %d", runs.Load())
@@ -104,8 +104,8 @@ func (s *island) charger(t *testing.T, c gateway.Cluster, cutOff func() bool) (c
 	t.Cleanup(reconnect)
 	return func(key string) string {
 		r, w := httptest.NewRequest(http.MethodPost, "/charges", nil), httptest.NewRecorder()
-		r.Header.Set(rules.KeyHeader, key)
-		r.Header.Set(rules.FailoverHeader, rules.FailoverDefault)
+		r.Header.Set(protocol.KeyHeader, key)
+		r.Header.Set(protocol.FailoverHeader, protocol.FailoverDefault)
 		wire.WithFailover(g, cutOff).ServeHTTP(w, r)
 		return fmt.Sprintf("%d %s, replayed: %s", w.Code, w.Body, w.Header().Get("Idempotent-Replayed"))
 	}, reconnect

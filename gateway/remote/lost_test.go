@@ -15,7 +15,7 @@ import (
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
 )
@@ -207,7 +207,7 @@ func TestANodeThatIsNotReadyIsBetterThanNone(t *testing.T) {
 		c.propose(t, fsm.Kind_COMPLETE, "k", c.begin(t, "k", fsm.Code_GRANTED))
 		nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
 			if r.Method == http.MethodGet {
-				rules.Unavailable.Write(w)
+				protocol.Unavailable.Write(w)
 				return
 			}
 			handler.ServeHTTP(w, r)

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
 )
@@ -226,7 +226,9 @@ func TestClaimsJoinABacklogAfterAnOutageButNotForever(t *testing.T) {
 	})
 }
 
-func unavailable(w http.ResponseWriter, _ *http.Request, _ http.Handler) { rules.Unavailable.Write(w) }
+func unavailable(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
+	protocol.Unavailable.Write(w)
+}
 
 // grantUnseen has the node grant a claim, and returns that claim as the gateway has it after a lost response.
 func (m *testNode) grantUnseen(key string) *fsm.Command {

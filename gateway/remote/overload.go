@@ -16,7 +16,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 const (
@@ -30,7 +30,7 @@ const (
 // noteOverload records that n has refused the claim of s.
 func (s *search) noteOverload(n *node, r *refusal) {
 	n.overloadedAt.Store(new(time.Now()))
-	s.overloaded = rules.Overloaded.With("the cluster is overloaded, and refuses new keys: wait for as long as Retry-After says, and send the same request again, with the same key")
+	s.overloaded = protocol.Overloaded.With("the cluster is overloaded, and refuses new keys: wait for as long as Retry-After says, and send the same request again, with the same key")
 	s.overloaded.RetryAfter = r.retryAfter
 }
 

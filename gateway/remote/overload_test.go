@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/engine"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/holder"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/wire"
 )
@@ -33,7 +33,7 @@ func (m *testNode) overload(counts *commandCounts, retryAfter int64) {
 		}
 		if c.Kind == fsm.Kind_CLAIM && c.Key != "known" {
 			counts.refused.Add(1)
-			refusal := *rules.Overloaded
+			refusal := *protocol.Overloaded
 			refusal.RetryAfter = retryAfter
 			refusal.Write(w)
 			return
@@ -62,7 +62,7 @@ func connectToAll(t *testing.T, nodes []*testNode) *Cluster {
 func (c *Cluster) wantsRefusal(t *testing.T, key string, retryAfter int64) {
 	t.Helper()
 	_, err := c.Begin(t.Context(), claimOf(key), patience)
-	if !errors.Is(err, rules.Overloaded) || wire.ProblemOf(err).Status != http.StatusServiceUnavailable || wire.ProblemOf(err).RetryAfter != retryAfter {
+	if !errors.Is(err, protocol.Overloaded) || wire.ProblemOf(err).Status != http.StatusServiceUnavailable || wire.ProblemOf(err).RetryAfter != retryAfter {
 		t.Fatalf("claim of %s: %v, want a refusal for %d s", key, err, retryAfter)
 	}
 }
@@ -172,7 +172,7 @@ func TestTheRefusalOfAnOverloadedNodeReachesTheCaller(t *testing.T) {
 		defer others.Wait()
 		defer cancel()
 		others.Go(func() {
-			for engine.Sleep(ctx, 20*time.Millisecond) {
+			for holder.Sleep(ctx, 20*time.Millisecond) {
 				others.Go(func() {
 					if ticket, err := gate.Enter(ctx, math.MaxInt32); err == nil { // it fills the room alone
 						time.Sleep(40 * time.Millisecond)
@@ -186,7 +186,7 @@ func TestTheRefusalOfAnOverloadedNodeReachesTheCaller(t *testing.T) {
 			key, sentAt := fmt.Sprint(i), time.Now()
 			if _, err := c.Begin(t.Context(), claimOf(key), 0); err != nil {
 				p := wire.ProblemOf(err)
-				if !p.Is(rules.Overloaded) || p.RetryAfter < minOverloadPause || time.Since(sentAt) > 3*time.Second || nodes[0].record(key) != nil {
+				if !p.Is(protocol.Overloaded) || p.RetryAfter < minOverloadPause || time.Since(sentAt) > 3*time.Second || nodes[0].record(key) != nil {
 					t.Errorf("after %v, the claim got %+v", time.Since(sentAt), p)
 				}
 				return

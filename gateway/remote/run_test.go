@@ -15,7 +15,7 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/wire"
 )
@@ -239,7 +239,7 @@ func TestAClaimIsTakenBackAfterA503(t *testing.T) {
 				claimed = true
 				handler.ServeHTTP(httptest.NewRecorder(), r)
 			}
-			rules.Unavailable.Write(w)
+			protocol.Unavailable.Write(w)
 		})
 		_, err := c.Begin(t.Context(), claimOf("k"), 0)
 		wantsUnavailable(t, err, "")

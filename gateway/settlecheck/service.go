@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/engine"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/holder"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/wire"
 )
 
@@ -62,11 +62,11 @@ func (t *check) send(ctx context.Context, method string, at *url.URL, what Reque
 	if err != nil {
 		return nil, fmt.Errorf("%s (%s %s): %w", t.step, method, at.Path, t.Explain(ctx, at.Host, err))
 	}
-	if res.Header.Get(rules.LedgerHeader) == "1" {
-		return nil, fmt.Errorf("%s (%s %s): %s", t.step, method, at.Path, rules.MarkNamesNoStatus)
+	if res.Header.Get(protocol.LedgerHeader) == "1" {
+		return nil, fmt.Errorf("%s (%s %s): %s", t.step, method, at.Path, protocol.MarkNamesNoStatus)
 	}
 	outcome := strings.Join(res.Header.Values("Onced-Outcome"), ", ")
-	_, marked := res.Header[rules.LedgerHeader]
+	_, marked := res.Header[protocol.LedgerHeader]
 	return &serviceAnswer{res.StatusCode, res.Header, answer, outcome, marked, time.Now(), time.Since(sent)}, nil
 }
 
@@ -106,13 +106,13 @@ func (t *check) askUntilKnown(ctx context.Context, request string) (*serviceAnsw
   the test request fails every time, and not only once
   the service needs longer: raise --wait`, request, t.Wait, a.status, a.outcome, excerpt(a.body, 0))
 		}
-		engine.Sleep(ctx, min(pause, time.Until(end)))
+		holder.Sleep(ctx, min(pause, time.Until(end)))
 	}
 }
 
 // checkUsable returns an error if the gateway would ignore this response to an outcome check.
 func (t *check) checkUsable(a *serviceAnswer, fence int) error {
-	switch exactPath := rules.SlashRedirect(t.OutcomeURL.Path, a.status, a.header); {
+	switch exactPath := protocol.SlashRedirect(t.OutcomeURL.Path, a.status, a.header); {
 	case exactPath != "":
 		return fmt.Errorf("the service redirects the outcome check to a path that differs only by a trailing slash: use %s, here and in the route's settle", exactPath)
 	case wire.Refused(a.status):
@@ -142,17 +142,17 @@ func (t *check) run(ctx context.Context, what Request, fence int) (*serviceAnswe
 // keyIsFree reports whether the key is free after this answer, so that a retry runs.
 func (t *check) keyIsFree(a *serviceAnswer) bool {
 	if a.marked { // the route's lists of statuses do not apply
-		return rules.Decide(rules.Facts{Settles: true, Status: a.status, Header: a.header}) == rules.Release
+		return protocol.Decide(protocol.Facts{Settles: true, Status: a.status, Header: a.header}) == protocol.Release
 	}
-	return rules.Answers{NotRecorded: t.NotRecorded}.MeaningOf(a.status, a.header) == rules.NothingDone
+	return protocol.Answers{NotRecorded: t.NotRecorded}.MeaningOf(a.status, a.header) == protocol.NothingDone
 }
 
 // isFinal reports whether a gateway may record an error without an outcome check. It does not if, for
 // example, an error handler has turned the ledger's 408 into a 400.
 func (t *check) isFinal(a *serviceAnswer) bool {
-	facts := rules.Facts{Settles: true, Status: a.status, Header: a.header, Probe: rules.ProbeUnmarked}
+	facts := protocol.Facts{Settles: true, Status: a.status, Header: a.header, Probe: protocol.ProbeUnmarked}
 	if t.marks {
-		facts.Probe = rules.ProbeMarked
+		facts.Probe = protocol.ProbeMarked
 	}
-	return rules.Decide(facts).Records()
+	return protocol.Decide(facts).Records()
 }

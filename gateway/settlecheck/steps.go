@@ -16,7 +16,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // This file has the steps of Run, in their order.
@@ -203,7 +203,7 @@ func (t *check) askAfterFailure(ctx context.Context) (string, error) {
 	if ran.status < http.StatusBadRequest || t.keyIsFree(ran) {
 		return "", fmt.Errorf("the request of --failing-body and --failing-header got status %d: it has to do the work and then fail, with an error such as 500", ran.status)
 	}
-	if mark := ran.header.Get(rules.LedgerHeader); ran.status >= http.StatusInternalServerError && mark == strconv.Itoa(ran.status) {
+	if mark := ran.header.Get(protocol.LedgerHeader); ran.status >= http.StatusInternalServerError && mark == strconv.Itoa(ran.status) {
 		return "", fmt.Errorf("the request that failed got %d with Onced-Ledger: %s. A gateway may record a marked response as final, and the charge is then never booked. After an error, the ledger must respond with 408 and Onced-Ledger: 408", ran.status, mark)
 	}
 	if ran.status < http.StatusInternalServerError && t.isFinal(ran) {

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/net/http/httpguts"
 
 	"github.com/onced/onced/gateway/config"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/wire"
 )
 
@@ -20,7 +20,7 @@ func RemoveHopByHop(h http.Header) {
 	for name := range strings.SplitSeq(strings.Join(h["Connection"], ","), ",") {
 		h.Del(textproto.TrimString(name))
 	}
-	for _, name := range rules.HopByHop {
+	for _, name := range protocol.HopByHop {
 		delete(h, name)
 	}
 }
@@ -54,7 +54,7 @@ func (us *Service) prepareHeader(h http.Header, in *http.Request) {
 	for name := range h {
 		// CGI and WSGI would take Onced_Fence for Onced-Fence.
 		switch http.CanonicalHeaderKey(strings.ReplaceAll(name, "_", "-")) {
-		case config.OperationHeader, config.FenceHeader, config.AttemptHeader, config.SameAsHeader, config.FingerprintHeader, config.MethodHeader, config.PathHeader, rules.OutcomeHeader, config.AllowSameHeader:
+		case config.OperationHeader, config.FenceHeader, config.AttemptHeader, config.SameAsHeader, config.FingerprintHeader, config.MethodHeader, config.PathHeader, protocol.OutcomeHeader, config.AllowSameHeader:
 			delete(h, name)
 		case wire.TokenHeader:
 			if us.HideToken {

@@ -17,8 +17,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/onced/onced/internal/engine"
-	"github.com/onced/onced/internal/pool"
+	"github.com/onced/onced/internal/holder"
+	"github.com/onced/onced/internal/httppool"
 )
 
 // healthEvery is how often the health path is requested, and how long an upstream may take to answer.
@@ -37,8 +37,8 @@ type Config struct {
 }
 
 // NewPool returns a connection pool with these settings.
-func (c Config) NewPool() *pool.Pool {
-	p := pool.New(c.IdleTimeout)
+func (c Config) NewPool() *httppool.Pool {
+	p := httppool.New(c.IdleTimeout)
 	if c.Dial != nil {
 		p.Dial = c.Dial
 	}
@@ -55,10 +55,10 @@ type Service struct {
 // Instance is one instance of the service: an upstream.
 type Instance struct {
 	URL       *url.URL
-	Pool      *pool.Pool
+	Pool      *httppool.Pool
 	Unhealthy atomic.Bool // by the last health check
 	// Outage is a pause after the upstream could not be reached. Meanwhile the others get the requests.
-	Outage engine.Outage
+	Outage holder.Outage
 }
 
 // An outage lasts 2 s at first. It is doubled, up to 16 s, if the upstream is still unreachable.
@@ -144,7 +144,7 @@ func (us *Service) Send(r *http.Request) (*http.Response, error) {
 			}
 			return res, nil
 		}
-		unsent, ok := errors.AsType[*pool.Unsent](err)
+		unsent, ok := errors.AsType[*httppool.Unsent](err)
 		if !ok {
 			return nil, err
 		}
@@ -178,7 +178,7 @@ func (us *Service) IsUp(ctx context.Context) bool {
 }
 
 // CheckHealth requests path from each upstream every 2 s, in the background.
-func (us *Service) CheckHealth(tasks *engine.Tasks, path string, log *slog.Logger) {
+func (us *Service) CheckHealth(tasks *holder.Tasks, path string, log *slog.Logger) {
 	for _, u := range us.Instances {
 		tasks.Go(func() {
 			tick := time.Tick(healthEvery)

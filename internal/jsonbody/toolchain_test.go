@@ -5,7 +5,7 @@ import (
 	"math"
 	"testing"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // A retry may come from a program, and reach a node or gateway, that another release of Go has built. Go 1.27 has a
@@ -24,7 +24,7 @@ func TestWhatIsHashedDoesNotDependOnTheReleaseOfGo(t *testing.T) {
 		{json.RawMessage("\"\xff\u2029\\u00E9\""), "\"\xff\u2029\\u00E9\""},
 		{json.RawMessage(nil), "null"},
 	} {
-		sent, err := rules.EncodeJSON(c.data)
+		sent, err := protocol.EncodeJSON(c.data)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -63,7 +63,7 @@ const (
 
 // Request is what differs between one POST and the next.
 type Request struct {
-	Failover bool   // the request has rules.FailoverHeader
+	Failover bool   // the request has protocol.FailoverHeader
 	Prefer   string // the header Prefer, or ""
 	Body     []byte
 	// Expired is not sent. Closing it ends Client.Do like the deadline of a context. It may be nil.
@@ -73,7 +73,7 @@ type Request struct {
 // Answer is what a gateway needs of the answer to a request.
 type Answer struct {
 	Status int
-	CutOff bool // the answer has rules.CutOffHeader
+	CutOff bool // the answer has protocol.CutOffHeader
 	// Headers has the values of the headers that were named to Accept, one on each line. If Retry-After was not
 	// named, it follows in an answer that has it. Older gateways expect a single line in an answer 200, which has none.
 	Headers string

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/internal/frames"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // rig is a link in memory. Its handler waits if the body is "wait", sends 8 MiB if it is "long",
@@ -74,8 +74,8 @@ func (r *rig) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 		return
 	}
 	w.Header().Set("Echo", req.Header.Get("Authorization")+req.Header.Get("Prefer"))
-	if req.Header.Get(rules.FailoverHeader) != "" {
-		w.Header().Set(rules.CutOffHeader, "true")
+	if req.Header.Get(protocol.FailoverHeader) != "" {
+		w.Header().Set(protocol.CutOffHeader, "true")
 		w.WriteHeader(http.StatusServiceUnavailable)
 	}
 	_, _ = w.Write(body)
@@ -109,7 +109,7 @@ func TestARequestThatWaitsHoldsUpNoOther(t *testing.T) {
 		if err != nil || a.Status != 200 || a.CutOff || a.Headers != "Bearer t" || string(a.Body) != "two" {
 			t.Errorf("the next one, without headers of its own, is %+v, %v", a, err)
 		}
-		time.Sleep(10 * rules.IdleTimeout)
+		time.Sleep(10 * protocol.IdleTimeout)
 		close(r.release)
 		if err := <-waiting; err != nil {
 			t.Error(err)
@@ -212,7 +212,7 @@ func TestAGatewayThatDoesNotReadCostsBoundedMemoryAndTime(t *testing.T) {
 		}
 		startedAt := time.Now()
 		r.server.links.Wait()
-		if took := time.Since(startedAt); took != rules.WriteTimeout {
+		if took := time.Since(startedAt); took != protocol.WriteTimeout {
 			t.Errorf("the link has ended after %v", took)
 		}
 		sending.Wait()
@@ -264,12 +264,12 @@ func TestALinkLastsAsLongAsItIsPinged(t *testing.T) {
 	inBubble(t, func(t *testing.T, r *rig) {
 		c := NewClient(r.conn)
 		for range 5 {
-			time.Sleep(rules.IdleTimeout - time.Second)
+			time.Sleep(protocol.IdleTimeout - time.Second)
 			if err := c.Ping(t.Context()); err != nil {
 				t.Fatal(err)
 			}
 		}
-		time.Sleep(2 * rules.IdleTimeout)
+		time.Sleep(2 * protocol.IdleTimeout)
 		if c.Ping(t.Context()) == nil {
 			t.Error("an unused link stays open")
 		}

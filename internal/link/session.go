@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/internal/frames"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // session is the node's end of a link: one connection that carries many commands of a gateway or the Go library (link.go).
@@ -39,11 +39,11 @@ type job struct {
 	id uint64
 }
 
-// timedConn limits each write to rules.WriteTimeout, as for any other client of the node.
+// timedConn limits each write to protocol.WriteTimeout, as for any other client of the node.
 type timedConn struct{ net.Conn }
 
 func (c timedConn) Write(b []byte) (int, error) {
-	_ = c.SetWriteDeadline(time.Now().Add(rules.WriteTimeout)) // if it fails, so does Write
+	_ = c.SetWriteDeadline(time.Now().Add(protocol.WriteTimeout)) // if it fails, so does Write
 	return c.Conn.Write(b)
 }
 
@@ -71,7 +71,7 @@ const closeAfter = time.Second
 
 // awaitEnd returns when open ends or the link is idle for too long. It tells the gateway if the node stops.
 func (l *session) awaitEnd(open context.Context) {
-	stopping, idle := l.server.stopping.Done(), rules.IdleTimeout
+	stopping, idle := l.server.stopping.Done(), protocol.IdleTimeout
 	for {
 		select {
 		case <-open.Done():
@@ -180,7 +180,7 @@ func (l *session) workUntilCancelled() bool {
 	w := &answerWriter{to: l, header: http.Header{}}
 	r, body := l.template.Clone(ctx), new(bytes.Reader)
 	r.Body = io.NopCloser(body)
-	failover := []string{rules.FailoverDefault}
+	failover := []string{protocol.FailoverDefault}
 	for ctx.Err() == nil {
 		j, ok := l.next(cancel)
 		if !ok {
@@ -188,10 +188,10 @@ func (l *session) workUntilCancelled() bool {
 		}
 		body.Reset(j.Body)
 		r.ContentLength = body.Size()
-		delete(r.Header, rules.FailoverHeader)
+		delete(r.Header, protocol.FailoverHeader)
 		delete(r.Header, "Prefer")
 		if j.Failover {
-			r.Header[rules.FailoverHeader] = failover
+			r.Header[protocol.FailoverHeader] = failover
 		}
 		if j.Prefer != "" {
 			r.Header["Prefer"] = []string{j.Prefer}
@@ -257,7 +257,7 @@ func (w *answerWriter) WriteHeader(status int) {
 		if after := w.header.Get("Retry-After"); after != "" && !slices.Contains(w.to.headers, "Retry-After") {
 			values = append(values, after)
 		}
-		w.unsent = appendHead(w.unsent, status, w.header[rules.CutOffHeader] != nil, strings.Join(values, "\n"))
+		w.unsent = appendHead(w.unsent, status, w.header[protocol.CutOffHeader] != nil, strings.Join(values, "\n"))
 	}
 }
 

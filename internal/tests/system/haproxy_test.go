@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/internal/tests/process"
@@ -195,7 +195,7 @@ func TestHAProxyPassesOnA425OfTheService(t *testing.T) {
 		t.Fatal(err)
 	}
 	res.Body.Close()
-	if res.StatusCode != http.StatusTooEarly || requests.Load() != 1 || res.Header.Get(rules.FailoverHeader) != "" {
+	if res.StatusCode != http.StatusTooEarly || requests.Load() != 1 || res.Header.Get(protocol.FailoverHeader) != "" {
 		t.Errorf("status %d with %v after %d requests", res.StatusCode, res.Header, requests.Load())
 	}
 }

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/shed"
 	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/wire"
@@ -38,7 +38,7 @@ func TestNginxWritesItsOwnErrorsAsANodeDoes(t *testing.T) {
 		t.Errorf("nginx refuses with\n%sand a node with\n%s", got, want)
 	}
 	for _, nodes := range [][]string{{dying(t, true, new(atomic.Int64)), down, overloaded}, {down, down, down}} {
-		if got := fields(post("/create", nodes...)); got["type"] != rules.ProblemType+rules.Unavailable.Slug || got["title"] != rules.Unavailable.Title {
+		if got := fields(post("/create", nodes...)); got["type"] != protocol.ProblemType+protocol.Unavailable.Slug || got["title"] != protocol.Unavailable.Title {
 			t.Errorf("after a node has failed, nginx responds with %v", got)
 		}
 	}

@@ -12,7 +12,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/wire"
 )
@@ -24,7 +24,7 @@ type refuser struct {
 	clients  sync.Map // the addresses from which those requests came
 }
 
-func startRefuser(t *testing.T, p *rules.Problem) *refuser {
+func startRefuser(t *testing.T, p *protocol.Problem) *refuser {
 	t.Helper()
 	s := new(refuser)
 	server := httptest.NewServer(wire.WithFailover(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -43,7 +43,7 @@ func startRefuser(t *testing.T, p *rules.Problem) *refuser {
 
 // startOverloaded starts a refuser that asks for a pause of 7 s.
 func startOverloaded(t *testing.T) *refuser {
-	p := *rules.Overloaded
+	p := *protocol.Overloaded
 	p.RetryAfter = 7
 	return startRefuser(t, &p)
 }
@@ -52,7 +52,7 @@ func startOverloaded(t *testing.T) *refuser {
 func wantsPause(t *testing.T, url, problem string) {
 	t.Helper()
 	status, header, body := sendOnce(t, http.MethodPost, url, "k", strings.NewReader("{}"))
-	if status != 503 || (passage{body: body}).problem() != problem || header.Get("Retry-After") != "7" || header.Get("Content-Type") != rules.ProblemMedia {
+	if status != 503 || (passage{body: body}).problem() != problem || header.Get("Retry-After") != "7" || header.Get("Content-Type") != protocol.ProblemMedia {
 		t.Errorf("%s: %d %v %s", url, status, header, body)
 	}
 }
@@ -91,7 +91,7 @@ func TestALoadBalancerPassesOnTheRefusalOfAnOverloadedGateway(t *testing.T) {
 
 func TestNginxKeepsAnOverloadedNodeAndItsConnection(t *testing.T) {
 	t.Parallel()
-	overloaded, other := startOverloaded(t), startRefuser(t, rules.KeyReused)
+	overloaded, other := startOverloaded(t), startRefuser(t, protocol.KeyReused)
 	c := plainClient{addr: nginxForNodes(t, []string{overloaded.addr, other.addr, other.addr}, "")}
 	for range 12 {
 		if _, _, err := c.send("POST /create", "{}"); err != nil {
@@ -130,10 +130,10 @@ func TestALoadBalancerPassesOnAHeldRequestWithoutLeavingItsNode(t *testing.T) {
 
 func TestNginxLeavesAnUnavailableNode(t *testing.T) {
 	t.Parallel()
-	unavailable, other := startRefuser(t, rules.Unavailable), startRefuser(t, rules.KeyReused)
+	unavailable, other := startRefuser(t, protocol.Unavailable), startRefuser(t, protocol.KeyReused)
 	c := plainClient{addr: nginxForNodes(t, []string{unavailable.addr, other.addr, other.addr}, "")}
 	for range 12 {
-		c.expect(t, rules.KeyReused.Status, "POST /create", "{}")
+		c.expect(t, protocol.KeyReused.Status, "POST /create", "{}")
 	}
 	if n := unavailable.requests.Load(); n >= 4 {
 		t.Errorf("the unavailable node got %d of 12 calls", n)

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"testing"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // A node with TLS that has lost its disk cannot check the page's token, and says why in a 503. A proxy plays that node.
@@ -25,7 +25,7 @@ func TestThePageShowsWhyANodeReportsNoStatus(t *testing.T) {
 		case r.URL.Path != "/v1/cluster", status == http.StatusOK:
 			node.ServeHTTP(w, r)
 		case status == http.StatusServiceUnavailable:
-			rules.Unavailable.With("there is <b>no</b> cluster yet").Write(w)
+			protocol.Unavailable.With("there is <b>no</b> cluster yet").Write(w)
 		default:
 			http.Error(w, "a proxy's own error", int(status))
 		}

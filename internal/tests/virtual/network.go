@@ -63,7 +63,7 @@ func Listen(addr string) (net.Listener, error) {
 // Dial connects to an address of Listen.
 func Dial(ctx context.Context, addr string) (net.Conn, error) { return DialContext(ctx, "tcp", addr) }
 
-// DialContext is Dial in the form that http.Transport and pool.Pool take.
+// DialContext is Dial in the form that http.Transport and httppool.Pool take.
 func DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
 	if !Active() {
 		return new(net.Dialer).DialContext(ctx, network, addr)

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/tools/chaos/history"
 	"github.com/onced/onced/wire"
 )
@@ -225,7 +225,7 @@ func (x exchange) serve(client context.Context, call *history.Call, c *fsm.Comma
 		o, err = x.propose(c)
 	}
 	if err != nil {
-		return &history.Answer{Status: rules.Unavailable.Status, Problem: rules.Unavailable.Slug}
+		return &history.Answer{Status: protocol.Unavailable.Status, Problem: protocol.Unavailable.Slug}
 	}
 	if o.Code == fsm.Code_GRANTED && client.Err() != nil {
 		_, _ = x.propose(&fsm.Command{Kind: fsm.Kind_RELEASE, Fence: o.Record.Fence, Unanswered: true})

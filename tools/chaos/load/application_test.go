@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/api"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/inprocess"
 	"github.com/onced/onced/tools/chaos/check"
 	"github.com/onced/onced/tools/chaos/history"
@@ -48,7 +48,7 @@ func TestAWrongResponseToTheLibraryMakesTheRunInvalid(t *testing.T) {
 		{"a refusal", func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusForbidden) }, "", 1},
 		{"another id", replace(`"id":"0`, `"id":"f`), "same-bytes", 0},
 		{"other data", replace(`"variant":"a"`, `"variant":"b"`), "library-results", 0},
-		{"a conflict", func(w http.ResponseWriter, _ *http.Request) { rules.KeyReused.Write(w) }, "library-results", 1},
+		{"a conflict", func(w http.ResponseWriter, _ *http.Request) { protocol.KeyReused.Write(w) }, "library-results", 1},
 	}
 	for i, tc := range tests {
 		t.Run(tc.name, func(t *testing.T) {

@@ -19,7 +19,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/tools/chaos/check"
 	"github.com/onced/onced/tools/chaos/history"
 )
@@ -92,7 +92,7 @@ func (l *Load) send(ctx context.Context, c *history.Call, r request) (*history.A
 		req.Header.Set("Prefer", fmt.Sprintf("wait=%d", int(time.Duration(c.Wait)/time.Second)))
 	}
 	if c.ID%2 == 0 { // every second call says that its client could ask other nodes
-		req.Header.Set(rules.FailoverHeader, rules.FailoverDefault)
+		req.Header.Set(protocol.FailoverHeader, protocol.FailoverDefault)
 	}
 	req.Header.Set(callHeader, strconv.FormatUint(c.ID, 10))
 	res, err := l.http.Do(req)
@@ -115,7 +115,7 @@ func (l *Load) send(ctx context.Context, c *history.Call, r request) (*history.A
 
 // answerOf reads an answer. One that cannot be read counts as no answer.
 func answerOf(kind history.Kind, status int, header http.Header, body []byte) (*history.Answer, error) {
-	a := &history.Answer{Status: status, Replayed: header.Get(rules.ReplayedHeader) == "true"}
+	a := &history.Answer{Status: status, Replayed: header.Get(protocol.ReplayedHeader) == "true"}
 	if slug, resource := problemIn(header, body); slug != "" {
 		a.Problem, a.Resource = slug, resource
 		if slug != duplicateResource {
@@ -124,7 +124,7 @@ func answerOf(kind history.Kind, status int, header http.Header, body []byte) (*
 	}
 	switch kind {
 	case history.Create, history.Gateway:
-		if header.Get(rules.TTLHeader) != "" { // it was recorded
+		if header.Get(protocol.TTLHeader) != "" { // it was recorded
 			a.Digest, a.Owner = Digest(status, header, body), ownerIn(body)
 		}
 		if kind == history.Create && status == http.StatusCreated {
@@ -250,7 +250,7 @@ func Digest(status int, header http.Header, body []byte) string {
 	h := sha256.New()
 	fmt.Fprintf(h, "%d\n", status)
 	for _, name := range slices.Sorted(maps.Keys(header)) {
-		if rules.StandardHeader(http.CanonicalHeaderKey(name)) {
+		if protocol.StandardHeader(http.CanonicalHeaderKey(name)) {
 			fmt.Fprintf(h, "%s: %q\n", http.CanonicalHeaderKey(name), header[name])
 		}
 	}

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // This file has the customers of the impatient shop (impatient.go). request.go lists the answers that
@@ -77,7 +77,7 @@ func (s *impatient) pay(ctx context.Context, sale *sale) {
 		case withPercent(50): // take a new key without cancelling the old one, as a careless app does
 			key = sale.newKey()
 		default: // cancel the key before taking a new one
-			if got, _ := s.send(ctx, sale, rules.CancelPath, key, ""); got != cancelled {
+			if got, _ := s.send(ctx, sale, protocol.CancelPath, key, ""); got != cancelled {
 				continue
 			}
 			sale.mu.Lock()
@@ -106,7 +106,7 @@ func (s *sale) newKey() string {
 // permits a second charge.
 func (s *impatient) send(ctx context.Context, sale *sale, path, key, allow string) (got, operation string) {
 	var body any = sale.purchase
-	if path == rules.CancelPath {
+	if path == protocol.CancelPath {
 		body = cancellation
 	}
 	sent := time.Now()

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // customer is a customer of the OAuth shop (oauth.go), and buys one order after another. All customers
@@ -105,7 +105,7 @@ func (c *customer) pay(ctx context.Context, o *order) {
 // of that key has begun, the gateway must not cancel it.
 func (c *customer) cancel(ctx context.Context, o *order) (got string) {
 	restores := c.restores.Load()
-	if got = c.send(ctx, o, rules.CancelPath, "").got; got != cancelled {
+	if got = c.send(ctx, o, protocol.CancelPath, "").got; got != cancelled {
 		return got
 	}
 	o.cancelled = append(o.cancelled, o.key)
@@ -169,7 +169,7 @@ func (c *customer) forge(ctx context.Context, o *order) {
 	type forgery struct{ path, key string }
 	tries := []forgery{{o.path, o.key}, {o.path, o.key + "-forged"}}
 	if c.settled {
-		tries = append(tries, forgery{rules.CancelPath, o.key})
+		tries = append(tries, forgery{protocol.CancelPath, o.key})
 	}
 	for _, t := range tries {
 		got := c.try(ctx, o, t.path, t.key, issueToken(c.name, time.Now().Add(tokenLife), "a guess"), "").got
@@ -184,7 +184,7 @@ func (c *customer) forge(ctx context.Context, o *order) {
 // try sends one request for an order, and notes it in the order's events.
 func (c *customer) try(ctx context.Context, o *order, path, key, token, allow string) answer {
 	var body any = o.purchase
-	if path == rules.CancelPath {
+	if path == protocol.CancelPath {
 		body = cancellation
 	}
 	sent := time.Now()

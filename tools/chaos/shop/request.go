@@ -13,7 +13,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // What a customer learns from an answer: mostly its status and problem type. The summary of a run
@@ -31,7 +31,7 @@ const (
 	cancelled         = "cancelled"
 )
 
-// cancellation is the body of a request to rules.CancelPath.
+// cancellation is the body of a request to protocol.CancelPath.
 var cancellation = map[string]string{"method": http.MethodPost, "path": "/charges"}
 
 // answer is what a customer got.
@@ -73,7 +73,7 @@ func (s *site) post(ctx context.Context, path string, body any, timeout time.Dur
 	if res.StatusCode == http.StatusOK && fields.State == cancelled {
 		return answer{got: cancelled}
 	}
-	return answer{strings.TrimSpace(fmt.Sprint(res.StatusCode, " ", strings.TrimPrefix(fields.Type, rules.ProblemType))), fields.Operation, string(text)}
+	return answer{strings.TrimSpace(fmt.Sprint(res.StatusCode, " ", strings.TrimPrefix(fields.Type, protocol.ProblemType))), fields.Operation, string(text)}
 }
 
 // event describes a request for the report. Its times count from the begin of the purchase.

@@ -16,7 +16,7 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/wire"
 )
 
@@ -170,7 +170,7 @@ func propose(ctx context.Context, node *cluster.Node, c *fsm.Command, w http.Res
 	outcome, err := node.Propose(ctx, c)
 	switch {
 	case err != nil:
-		rules.Unavailable.Write(w)
+		protocol.Unavailable.Write(w)
 	case outcome.Code != fsm.Code_OK:
 		wire.ProblemOf(wire.ProblemOfOutcome(outcome)).Write(w)
 	default:

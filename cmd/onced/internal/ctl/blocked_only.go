@@ -9,7 +9,7 @@ import (
 	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/input"
-	"github.com/onced/onced/internal/rules"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // This file reads the list of `onced key resolve-many --only`. A key that is freed by mistake charges a
@@ -58,7 +58,7 @@ func namedIn(s *console.Session, file string, keys []api.Record) (named []api.Re
 				if !taken[fits[0]] {
 					named, taken[fits[0]] = append(named, keys[fits[0]]), true
 				}
-			case rules.CheckKey(name) != nil, slices.ContainsFunc(strings.FieldsFunc(name, isSeparator), isName):
+			case protocol.CheckKey(name) != nil, slices.ContainsFunc(strings.FieldsFunc(name, isSeparator), isName):
 				return nil, fmt.Errorf("line %d: %+.80q is not a single key: write one key, key hash or operation ID per line, without quotes or other columns, and begin a comment with \"# \"", number, name)
 			default:
 				fmt.Fprintf(s.Stderr, "Warning: %s matches no blocked key.\n", name)

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/cmd/onced/internal/console"
-	"github.com/onced/onced/internal/engine"
+	"github.com/onced/onced/internal/holder"
 )
 
 // NodeCmd has the commands that change the nodes and the leader.
@@ -84,7 +84,7 @@ func (c *nodeBootstrapCmd) Run(s *console.Session) error {
 	var last error // of the last try
 	for time.Now().Before(c.Until) {
 		err := bootstrap()
-		if err == nil || !engine.Sleep(s.Ctx, pollEvery) {
+		if err == nil || !holder.Sleep(s.Ctx, pollEvery) {
 			return err
 		}
 		if last == nil {

@@ -10,7 +10,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/onced/onced/internal/engine"
+	"github.com/onced/onced/internal/holder"
 )
 
 // This file checks the addresses of --addr: that each is ready, and that all belong to one cluster.
@@ -39,7 +39,7 @@ func (c *StatusCmd) awaitReady(ctx context.Context) error {
 			if refused, ok := errors.AsType[*problem](err); errors.Is(err, errPlainText) || errors.Is(err, errExposed) || (ok && refused.Status < http.StatusInternalServerError) {
 				return fmt.Errorf("not waiting, because the error is permanent: %w", err)
 			}
-			if !engine.Sleep(ctx, pollEvery) {
+			if !holder.Sleep(ctx, pollEvery) {
 				return c.notReady(addr, last)
 			}
 		}

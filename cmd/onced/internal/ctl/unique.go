@@ -12,7 +12,7 @@ import (
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/cmd/onced/internal/console"
-	"github.com/onced/onced/internal/engine"
+	"github.com/onced/onced/internal/holder"
 )
 
 // UniqueCmd is `onced unique`. `onced status` lists the fields.
@@ -63,7 +63,7 @@ func (c *oneField) watch(s *console.Session, done func(status.UniqueField, statu
 		if err != nil && time.Since(seenAt) > c.Timeout {
 			return fmt.Errorf("%w\nThe work continues once the cluster is back: `onced status` shows it", err)
 		}
-		if !engine.Sleep(s.Ctx, pollEvery) {
+		if !holder.Sleep(s.Ctx, pollEvery) {
 			return errors.New("stopped waiting, but the work continues: `onced status` shows it")
 		}
 	}

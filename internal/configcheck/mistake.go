@@ -1,0 +1,84 @@
+// Package configcheck reports mistakes in the settings of nodes and gateways.
+package configcheck
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"strings"
+)
+
+// Mistake is one mistake in the settings, such as --http-cert without --http-key.
+type Mistake struct {
+	err error // names the setting, and says how to mend it
+	// Names are the settings that it is about, such as http-cert and http-key.
+	Names []string
+	// Tolerated is set if the process only warns, and still starts. The value is risky, but may be
+	// meant. `onced config check` fails.
+	Tolerated bool
+	// Hint is set if the value may be right on the host that the settings are meant for.
+	// `onced config check` prints a hint, but does not fail. A starting process does not print it.
+	Hint bool
+	// Advice is set if the value is valid, but probably does not do what was meant. A starting process
+	// warns, and `onced config check` prints a warning, but does not fail.
+	Advice bool
+	// At is where the wrong value was set, once that is known.
+	At Origin
+}
+
+// Error returns the text, prefixed with its origin if that is known.
+func (m *Mistake) Error() string {
+	if m.At.Source == "" {
+		return m.err.Error()
+	}
+	return m.At.Source + ": " + m.err.Error()
+}
+
+// Mistakes is everything that is wrong with some settings.
+type Mistakes []*Mistake
+
+// Add adds a mistake if bad is true. names are separated by spaces. It returns the mistake, so that
+// the caller can set more of its fields. If bad is false, the result is in no list.
+func (all *Mistakes) Add(bad bool, names, format string, args ...any) *Mistake {
+	m := new(Mistake)
+	if bad {
+		m.err, m.Names = fmt.Errorf(format, args...), strings.Fields(names)
+		*all = append(*all, m)
+	}
+	return m
+}
+
+// Warn adds a mistake that is Tolerated, if bad is true.
+func (all *Mistakes) Warn(bad bool, names, format string, args ...any) {
+	all.Add(bad, names, format, args...).Tolerated = true
+}
+
+// Advise adds a mistake that is only Advice, if bad is true. It returns the mistake, as Add does.
+func (all *Mistakes) Advise(bad bool, names, format string, args ...any) *Mistake {
+	m := all.Add(bad, names, format, args...)
+	m.Tolerated, m.Advice = true, true
+	return m
+}
+
+// Fails reports whether `onced config check` fails for the mistake.
+func (m *Mistake) Fails() bool { return !m.Hint && !m.Advice }
+
+// Check adds err as a mistake in the setting with this name, unless err is nil.
+func (all *Mistakes) Check(name string, err error) { all.Add(err != nil, name, "%w", err) }
+
+// Err returns all mistakes as one error, or nil.
+func (all Mistakes) Err() error {
+	errs := make([]error, len(all))
+	for i, m := range all {
+		errs[i] = m
+	}
+	return errors.Join(errs...)
+}
+
+// Origin says where a value comes from. The zero value means the default.
+type Origin struct {
+	Source string // for people: "flag", "environment ONCED_TTL" or "onced.yaml, line 3"
+	Line   int    // in the YAML file, or 0
+}
+
+func (o Origin) String() string { return cmp.Or(o.Source, "default") }
