@@ -5,9 +5,10 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/httpserver"
 	"github.com/onced/onced/internal/protocol"
-	"github.com/onced/onced/wire"
 )
 
 // logAccess writes the line of x to the access log. The line identifies the request by the hash of its key,
@@ -23,7 +24,7 @@ func (s *server) logAccess(x *exchange, took time.Duration) {
 	if reason := x.decided.ReuseReason(); reason != "" {
 		more = append(more, "reason", reason)
 	}
-	wire.Access{Port: "api", Route: x.route, Outcome: x.outcome(), Status: x.status, Took: took}.Log(s.cfg.Log, x.r, more...)
+	httpserver.Access{Port: "api", Route: x.route, Outcome: x.outcome(), Status: x.status, Took: took}.Log(s.cfg.Log, x.r, more...)
 }
 
 // isProbe reports whether x is one of the checks that load balancers, Prometheus and gateways repeat all day.
@@ -57,7 +58,7 @@ func (x *exchange) outcome() string {
 		return protocol.SameRequest.Slug
 	}
 	if x.decided != nil { // a gateway gets a refusal as the outcome of its command, with the status 200
-		if p, ok := errors.AsType[*protocol.Problem](wire.ProblemOfOutcome(x.decided)); ok {
+		if p, ok := errors.AsType[*protocol.Problem](respond.ProblemOfOutcome(x.decided)); ok {
 			return p.Slug
 		}
 	}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/wire"
+	"github.com/onced/onced/internal/httpserver"
 )
 
 // newAuditedService returns a service that needs credentials, and a function that returns the new
@@ -19,7 +19,7 @@ func newAuditedService(t *testing.T) (*service, func() []map[string]any) {
 	out := new(bytes.Buffer)
 	s := newService(t, func(c *Config) {
 		c.Closed, c.IsOperator = true, isFile
-		c.Audit = wire.NewAudit(slog.New(slog.NewJSONHandler(out, nil)))
+		c.Audit = httpserver.NewAudit(slog.New(slog.NewJSONHandler(out, nil)))
 	})
 	return s, func() (lines []map[string]any) {
 		t.Helper()

@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/wire"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // command sends a command like a gateway. headers are alternating names and values.
@@ -19,13 +19,13 @@ func (s *service) command(c *fsm.Command, headers ...string) *answer {
 	if err != nil {
 		s.t.Fatal(err)
 	}
-	return s.send("POST", "/v1/commands", string(body), append(headers, "Content-Type", wire.CommandType)...)
+	return s.send("POST", "/v1/commands", string(body), append(headers, "Content-Type", protocol.CommandType)...)
 }
 
 // outcome returns the outcome of a command, and checks its code.
 func (a *answer) outcome(want fsm.Code) *fsm.Outcome {
 	a.t.Helper()
-	a.wants(200).wantsHeader("Content-Type", wire.CommandType).wantsHeader(wire.ClusterHeader, fmt.Sprint("; level=", fsm.FeatureLevel, "; ttl=86400")) // the cluster is "test"
+	a.wants(200).wantsHeader("Content-Type", protocol.CommandType).wantsHeader(protocol.ClusterHeader, fmt.Sprint("; level=", fsm.FeatureLevel, "; ttl=86400")) // the cluster is "test"
 	o := new(fsm.Outcome)
 	if err := o.UnmarshalVT([]byte(a.body)); err != nil || o.Code != want {
 		a.t.Fatalf("outcome %v (%v), want %v", o, err, want)
@@ -82,11 +82,11 @@ func TestACommandThatNoGatewayMaySendIsRefused(t *testing.T) {
 	} {
 		s.command(c).wantsProblem(400, "bad-request")
 	}
-	s.send("POST", "/v1/commands", "\xff", "Content-Type", wire.CommandType).wantsProblem(400, "bad-request")
+	s.send("POST", "/v1/commands", "\xff", "Content-Type", protocol.CommandType).wantsProblem(400, "bad-request")
 	// A field of a later release. In the log it would stop every node.
-	s.send("POST", "/v1/commands", "\x08\x01\xfa\x3f\x01x", "Content-Type", wire.CommandType).wantsProblem(400, "bad-request")
+	s.send("POST", "/v1/commands", "\x08\x01\xfa\x3f\x01x", "Content-Type", protocol.CommandType).wantsProblem(400, "bad-request")
 	s.send("POST", "/v1/commands", "{}").wantsProblem(415, "unsupported-media-type")
-	if p := s.command(gatewayClaim(), wire.ClusterHeader, "0198c0de-0000-7000-8000-000000000001").wantsProblem(409, "conflict"); !strings.Contains(p["detail"].(string), "0198c0de") {
+	if p := s.command(gatewayClaim(), protocol.ClusterHeader, "0198c0de-0000-7000-8000-000000000001").wantsProblem(409, "conflict"); !strings.Contains(p["detail"].(string), "0198c0de") {
 		t.Errorf("the problem %v does not name the cluster", p)
 	}
 	late := gatewayClaim()
@@ -104,7 +104,7 @@ func TestAStartingNodeDoesNotSayThatItBelongsToAnotherCluster(t *testing.T) {
 		t.Fatal(err)
 	}
 	s.node.Machine = empty
-	p := s.send("GET", "/v1/commands", "", wire.ClusterHeader, "0198c0de-0000-7000-8000-000000000001").wantsProblem(409, "conflict")
+	p := s.send("GET", "/v1/commands", "", protocol.ClusterHeader, "0198c0de-0000-7000-8000-000000000001").wantsProblem(409, "conflict")
 	if !strings.Contains(p["detail"].(string), "still starting") {
 		t.Errorf("the problem is %v", p)
 	}
@@ -118,7 +118,7 @@ func TestAClaimWhoseGatewayHungUpIsTakenBack(t *testing.T) {
 		t.Fatal(err)
 	}
 	r := httptest.NewRequestWithContext(ctx, http.MethodPost, "/v1/commands", strings.NewReader(string(body)))
-	r.Header.Set("Content-Type", wire.CommandType)
+	r.Header.Set("Content-Type", protocol.CommandType)
 	s.node.afterBegin = hangUp
 	s.handler.ServeHTTP(httptest.NewRecorder(), r)
 	if s.node.Meta().Fence != 1 || s.node.Meta().Claimed != 0 {
@@ -155,13 +155,13 @@ func TestWhatAGatewaysTokenMayDo(t *testing.T) {
 		}
 	})
 	holder := new(fsm.Token)
-	a := s.send("GET", "/v1/holder", "", "Authorization", "Bearer "+gateway, wire.TokenHeader, shop).wants(200)
+	a := s.send("GET", "/v1/holder", "", "Authorization", "Bearer "+gateway, protocol.TokenHeader, shop).wants(200)
 	if err := holder.UnmarshalVT([]byte(a.body)); err != nil || holder.Name != "shop" || holder.Role != fsm.Role_CLIENT || holder.Namespace != "shop" || len(holder.Secrets) > 0 {
 		t.Errorf("the token is that of %v (%v)", holder, err)
 	}
 	for _, text := range []string{"", "onced_no_body", operatorSecret} {
-		s.send("GET", "/v1/holder", "", "Authorization", "Bearer "+gateway, wire.TokenHeader, text).wants(204)
+		s.send("GET", "/v1/holder", "", "Authorization", "Bearer "+gateway, protocol.TokenHeader, text).wants(204)
 	}
 	s.node.notReady = errBroken
-	s.send("GET", "/v1/holder", "", "Authorization", "Bearer "+gateway, wire.TokenHeader, "onced_no_body").wantsProblem(503, "unavailable")
+	s.send("GET", "/v1/holder", "", "Authorization", "Bearer "+gateway, protocol.TokenHeader, "onced_no_body").wantsProblem(503, "unavailable")
 }

@@ -9,10 +9,10 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/protocol"
-	"github.com/onced/onced/wire"
 )
 
 func TestWrongPathsAreNotFound(t *testing.T) {
@@ -310,12 +310,12 @@ func TestNoErrorTellsWhatIsStored(t *testing.T) {
 func TestARecordWhoseBodyWasNotKeptIsGone(t *testing.T) {
 	response := fsm.NewResponse(201, nil, []byte("x"))
 	response.Body, response.BodyDropped = nil, true
-	kept, err := wire.AnswerOf(&fsm.Outcome{Code: fsm.Code_REPLAY, Record: &fsm.Record{Response: response}})
+	kept, err := respond.AnswerOf(&fsm.Outcome{Code: fsm.Code_REPLAY, Record: &fsm.Record{Response: response}})
 	if err == nil {
 		err = kept.Send(httptest.NewRecorder(), httptest.NewRequest("POST", "/create", nil), "k", protocol.Pages{})
 	}
 	w := httptest.NewRecorder()
-	wire.ProblemOf(err).Write(w)
+	respond.ProblemOf(err).Write(w)
 	p := (&answer{t, w.Code, w.Header(), w.Body.String()}).wantsProblem(410, "response-not-kept")
 	if p["original_status"] != 201.0 || p["original_digest"] != fmt.Sprintf("%x", response.Digest) || p["retryable"] != false {
 		t.Errorf("problem %v", p)
@@ -361,7 +361,7 @@ func TestRoles(t *testing.T) {
 		c.Identify = func(r *http.Request) (*fsm.Token, error) {
 			caller, ok := callers[r.Header.Get("Authorization")]
 			if !ok {
-				return nil, wire.Unauthenticated
+				return nil, protocol.Unauthenticated
 			}
 			return caller, nil
 		}

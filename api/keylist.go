@@ -11,7 +11,6 @@ import (
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/protocol"
-	"github.com/onced/onced/wire"
 )
 
 // listKeys serves GET /v1/keys: the keys of one namespace. Blocked keys have a list of their own. With
@@ -89,7 +88,7 @@ func (x *exchange) allNamespaces() (bool, error) {
 	case !all || err != nil:
 		return false, err
 	case x.caller.Role != Operator:
-		return false, wire.Forbidden.With("only an operator may list all namespaces: leave the query parameter all_namespaces out")
+		return false, protocol.Forbidden.With("only an operator may list all namespaces: leave the query parameter all_namespaces out")
 	case x.query.Has("namespace"):
 		return false, wrong("all_namespaces", "leave out namespace, or all_namespaces")
 	case x.query.Get("prefix") != "":

@@ -4,9 +4,9 @@ import (
 	"errors"
 	"fmt"
 
+	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/protocol"
-	"github.com/onced/onced/wire"
 )
 
 // This file has the calls by which an operator changes a key. Each may name a fence, the number of
@@ -59,9 +59,9 @@ func (s *server) erase(x *exchange) error {
 	case err != nil:
 		return fmt.Errorf("erase response: %w", err)
 	case o.Code == fsm.Code_REFUSED:
-		return wire.Conflict.With(o.Reason)
+		return protocol.Conflict.With(o.Reason)
 	case o.Code != fsm.Code_OK:
-		return wire.ProblemOfOutcome(o)
+		return respond.ProblemOfOutcome(o)
 	}
 	return x.sendRecord(o.Record)
 }

@@ -5,7 +5,6 @@ import (
 
 	"github.com/onced/onced/internal/link"
 	"github.com/onced/onced/internal/protocol"
-	"github.com/onced/onced/wire"
 )
 
 // This file lets the Go library send its creates over a link (client/link.go).
@@ -35,7 +34,7 @@ func (rt *route) methodFor(r *http.Request) (method, bool) {
 func (s *server) linkForCreates(x *exchange) error {
 	if !link.Accept(x.ResponseWriter, x.r, protocol.ReplayedHeader, "Retry-After") { // the node is stopping
 		x.Header().Set("Allow", http.MethodPost)
-		return wire.MethodNotAllowed
+		return protocol.MethodNotAllowed
 	}
 	x.status = http.StatusSwitchingProtocols
 	return nil

@@ -60,14 +60,11 @@ func hasParameter(doc *openapi3.T, path, method, name string) bool {
 }
 
 func TestTheDocumentNamesEveryProblem(t *testing.T) {
-	var slugs [][]string
-	for _, file := range []string{"../wire/problem.go", "../internal/protocol/problem.go"} {
-		source, err := os.ReadFile(file)
-		if err != nil {
-			t.Fatal(err)
-		}
-		slugs = append(slugs, regexp.MustCompile(`Slug: "([a-z-]+)"`).FindAllStringSubmatch(string(source), -1)...)
+	source, err := os.ReadFile("../internal/protocol/problem.go")
+	if err != nil {
+		t.Fatal(err)
 	}
+	slugs := regexp.MustCompile(`Slug: "([a-z-]+)"`).FindAllStringSubmatch(string(source), -1)
 	if len(slugs) < 20 {
 		t.Fatalf("only %d problems found", len(slugs))
 	}

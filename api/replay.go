@@ -4,7 +4,7 @@ import (
 	"fmt"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/wire"
+	"github.com/onced/onced/internal/jsonbody"
 )
 
 // This file finds the response to a retry in this node's own store, without the leader. A large
@@ -40,7 +40,7 @@ func (s *server) findReplay(x *exchange, c *fsm.Command) (replay *fsm.Outcome, e
 // one makes its key the hotKey.
 func (s *server) loadReplay(x *exchange, c *fsm.Command, o *fsm.Outcome) (err error) {
 	size := responseSize(o.GetRecord())
-	if o.GetCode() != fsm.Code_REPLAY || size <= wire.SmallBody {
+	if o.GetCode() != fsm.Code_REPLAY || size <= jsonbody.SmallBody {
 		return nil
 	}
 	place, fence := c.Place(o), o.Record.GetFence()

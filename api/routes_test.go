@@ -7,7 +7,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/wire"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // eachCall visits every method of every route, with a matching path. It leaves out routes for
@@ -29,7 +29,7 @@ func TestEveryCallIsRefusedAlike(t *testing.T) {
 		c.MaxBody = 100
 		c.Identify = func(*http.Request) (*fsm.Token, error) {
 			if !known {
-				return nil, wire.Unauthenticated
+				return nil, protocol.Unauthenticated
 			}
 			return &fsm.Token{Namespace: "default", Role: role}, nil
 		}

@@ -7,8 +7,9 @@ import (
 	"strings"
 	"time"
 
+	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/wire"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // This file identifies callers by their tokens, and serves /v1/tokens, where operators manage these.
@@ -49,9 +50,9 @@ func (s *server) identify(r *http.Request) (*fsm.Token, error) {
 	case sent && s.cfg.IsOperator != nil && s.cfg.IsOperator(r.TLS, secret):
 		return &fsm.Token{Namespace: DefaultNamespace, Role: Operator, Name: OperatorName}, nil
 	case sent:
-		return wire.Authenticate(r.Context(), s.cluster, secret)
+		return respond.Authenticate(r.Context(), s.cluster, secret)
 	case s.cfg.Closed:
-		return nil, wire.Unauthenticated
+		return nil, protocol.Unauthenticated
 	}
 	s.met.anonymous.Inc()
 	return &fsm.Token{Namespace: DefaultNamespace, Role: Operator}, nil
@@ -87,7 +88,7 @@ func (s *server) confirmOperator(x *exchange) error {
 }
 
 func (x *exchange) otherService() error {
-	return wire.Forbidden.With(fmt.Sprintf("the token is only for gateways with --service %s", x.caller.Service))
+	return protocol.Forbidden.With(fmt.Sprintf("the token is only for gateways with --service %s", x.caller.Service))
 }
 
 // createToken serves POST /v1/tokens. f keeps mistakes in the body's fields, for f.end to report.
@@ -109,7 +110,7 @@ func (s *server) createToken(x *exchange) error {
 		return err
 	case name == "":
 		return wrong("name", "send a name for the token")
-	case !wire.IsService(name) || strings.Trim(name, ".") == "" || strings.HasPrefix(name, credentialPrefix): // it is used in paths, logs and command lines
+	case !protocol.IsService(name) || strings.Trim(name, ".") == "" || strings.HasPrefix(name, credentialPrefix): // it is used in paths, logs and command lines
 		return wrongValue("name", name, "use 1 to 64 letters, digits, '-', '_' or '.', but not a token itself")
 	case name == OperatorName:
 		return wrongValue("name", name, "this name is reserved for callers with the cluster file: choose another")
@@ -118,7 +119,7 @@ func (s *server) createToken(x *exchange) error {
 	case service == nil:
 	case c.Token.Role != Gateway:
 		return wrong("service", "it applies only to the role gateway: leave it out. A client is limited to its namespace")
-	case !wire.IsService(*service):
+	case !protocol.IsService(*service):
 		return wrongValue("service", *service, "use the --service of the gateway: 1 to 64 letters, digits, '-', '_' or '.'")
 	default:
 		c.Token.Service = *service
@@ -160,7 +161,7 @@ func (s *server) tokenNamed(name string) (*fsm.Token, error) {
 			return token, nil
 		}
 	}
-	return nil, wire.NotFound.With("there is no token of this name")
+	return nil, protocol.NotFound.With("there is no token of this name")
 }
 
 // issueSecret runs c with a new secret for its token, and sends the secret. It is never shown
@@ -191,11 +192,11 @@ func (s *server) changeToken(x *exchange, c *fsm.Command) error {
 	case err != nil:
 		return fmt.Errorf("change token: %w", err)
 	case o.Code == fsm.Code_REFUSED:
-		return wire.Conflict.With(o.Reason)
+		return protocol.Conflict.With(o.Reason)
 	case o.Code == fsm.Code_NOT_FOUND:
-		return wire.NotFound.With("there is no token of this name")
+		return protocol.NotFound.With("there is no token of this name")
 	case o.Code != fsm.Code_OK:
-		return wire.ProblemOfOutcome(o)
+		return respond.ProblemOfOutcome(o)
 	case len(missed) > 0:
 		x.Header().Set(MissedNodesHeader, strings.Join(missed, ", "))
 	}

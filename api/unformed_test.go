@@ -5,8 +5,8 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/cluster"
-	"github.com/onced/onced/wire"
 )
 
 func TestOnlyTheAPISaysWhyANodeHasNoCluster(t *testing.T) {
@@ -18,7 +18,7 @@ func TestOnlyTheAPISaysWhyANodeHasNoCluster(t *testing.T) {
 			t.Errorf("the detail is %q", detail)
 		}
 	}
-	if p := wire.ProblemOf(s.node.err); p.Status != 503 || strings.Contains(p.Detail, "10.0.0.1") {
+	if p := respond.ProblemOf(s.node.err); p.Status != 503 || strings.Contains(p.Detail, "10.0.0.1") {
 		t.Errorf("a gateway's client gets %d %q", p.Status, p.Detail)
 	}
 }

@@ -9,10 +9,12 @@ import (
 	"unicode"
 	"unicode/utf8"
 
+	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/wire"
+	"github.com/onced/onced/internal/jsonbody"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // This file serves /v1/unique, where operators manage the cluster's unique fields. GET /v1/cluster shows their states.
@@ -43,7 +45,7 @@ func (s *server) addUnique(x *exchange) error {
 	all := status.UniqueFieldsOf(s.cluster.Meta())
 	i := slices.IndexFunc(all, func(u status.UniqueField) bool { return u.Field == field })
 	if o.Code != fsm.Code_OK || i < 0 {
-		return wire.Conflict.With(fmt.Sprintf("the field %q is being removed: add it again once `onced status` no longer lists it", field))
+		return protocol.Conflict.With(fmt.Sprintf("the field %q is being removed: add it again once `onced status` no longer lists it", field))
 	}
 	return x.sendValue(http.StatusAccepted, all[i])
 }
@@ -56,7 +58,7 @@ func (s *server) checkNewField(name string, force bool, fields int) error {
 	case len(name) > 255 || !utf8.ValidString(name) || strings.ContainsFunc(name, unicode.IsControl):
 		return wrongValue("field", name, "use up to 255 bytes of UTF-8, without control characters")
 	case fields >= MaxUniqueFields:
-		return wire.Conflict.With(fmt.Sprintf("the cluster has %d unique fields, and allows %d: remove one first", fields, MaxUniqueFields))
+		return protocol.Conflict.With(fmt.Sprintf("the cluster has %d unique fields, and allows %d: remove one first", fields, MaxUniqueFields))
 	}
 	why := newFieldMistake(name)
 	if why == "" || force {
@@ -68,15 +70,15 @@ func (s *server) checkNewField(name string, force bool, fields int) error {
 	return wrongValue("field", name, why+`. If your data really has this name, add it with --force, or "force":true`)
 }
 
-// newFieldMistake is wire.UniqueMistake for a single name. Unlike those of --unique, it was not split at commas, nor trimmed.
+// newFieldMistake is jsonbody.UniqueMistake for a single name. Unlike those of --unique, it was not split at commas, nor trimmed.
 func newFieldMistake(name string) string {
 	switch {
-	case wire.IsSeveralNames(name):
+	case jsonbody.IsSeveralNames(name):
 		return "it is read as a single name: add each field on its own"
 	case strings.TrimSpace(name) != name:
 		return "the name begins or ends with a space: leave that out"
 	}
-	return wire.UniqueMistake(name)
+	return jsonbody.UniqueMistake(name)
 }
 
 // removeUnique serves DELETE /v1/unique/{field}. The field is no longer enforced, and its entries go in the background.
@@ -95,7 +97,7 @@ func (s *server) removeUnique(x *exchange) error {
 }
 
 func (s *server) unknownField(name string) error {
-	return wire.NotFound.With(fmt.Sprintf("%.100q is not a unique field: %s", name, knownFields(s.cluster.UniqueFields())))
+	return protocol.NotFound.With(fmt.Sprintf("%.100q is not a unique field: %s", name, knownFields(s.cluster.UniqueFields())))
 }
 
 // knownFields is the advice for a request with an unknown field.
@@ -110,7 +112,7 @@ func knownFields(fields cluster.UniqueFields) string {
 func (s *server) hold(x *exchange, field string) error {
 	err := s.cluster.AwaitUnique(x.context(), field)
 	if err != nil {
-		wire.MarkHeld(x.ResponseWriter)
+		respond.MarkHeld(x.ResponseWriter)
 	}
 	return err
 }
@@ -127,7 +129,7 @@ func (s *server) listDuplicates(x *exchange) error {
 		return wrongValue("after", x.query.Get("after"), "use the field next of the previous page, or leave after out for the first page")
 	}
 	if !s.cluster.UniqueFields().Shared() {
-		return wire.Conflict.With("duplicates are listed once every node runs this release: upgrade the others first")
+		return protocol.Conflict.With("duplicates are listed once every node runs this release: upgrade the others first")
 	}
 	meta := s.cluster.Meta()
 	if !meta.UniqueField(x.target).Enforced() {

@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/onced/onced/wire"
+	"github.com/onced/onced/internal/httpserver"
 )
 
 // listen serves s like the product, on a free port.
@@ -30,7 +30,7 @@ func (s *service) listen(change ...func(*http.Server)) string {
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		_ = server.Serve(wire.Listener(l, 2, nil))
+		_ = server.Serve(httpserver.Listener(l, 2, nil))
 	}()
 	s.t.Cleanup(func() {
 		server.Close()

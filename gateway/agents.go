@@ -7,7 +7,6 @@ import (
 
 	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/protocol"
-	"github.com/onced/onced/wire"
 )
 
 // agentProtocol is the form of the gateway's errors for agents: programs that buy on behalf of people. It is
@@ -47,7 +46,7 @@ func (proto agentProtocol) statusOf(p *protocol.Problem) int {
 		return known.acp
 	case defined:
 		return known.ucp
-	case p.Is(protocol.QuotaExceeded) && proto == config.UCP, p.Is(wire.Conflict): // Conflict: some node needs its upgrade first
+	case p.Is(protocol.QuotaExceeded) && proto == config.UCP, p.Is(protocol.Conflict): // Conflict: some node needs its upgrade first
 		return http.StatusServiceUnavailable
 	case p.Status == http.StatusConflict, p.Status == http.StatusUnprocessableEntity:
 		return http.StatusBadRequest

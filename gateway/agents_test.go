@@ -8,7 +8,6 @@ import (
 	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/virtual"
-	"github.com/onced/onced/wire"
 )
 
 // TestErrorsHaveTheFormOfTheProtocol is of errors that no agent causes. cmd/onced has the others,
@@ -55,7 +54,7 @@ func TestErrorsHaveTheFormOfTheProtocol(t *testing.T) {
 // TestAgentsSeeNoOtherConflict is of problems with status 409 that neither protocol defines.
 func TestAgentsSeeNoOtherConflict(t *testing.T) {
 	for _, name := range []agentProtocol{"acp", "ucp"} {
-		for p, want := range map[*protocol.Problem]int{protocol.StaleFence: 400, wire.Conflict: 503} {
+		for p, want := range map[*protocol.Problem]int{protocol.StaleFence: 400, protocol.Conflict: 503} {
 			if status := name.statusOf(p); status != want {
 				t.Errorf("%s in %s has status %d", p.Slug, name, status)
 			}

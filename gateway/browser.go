@@ -8,7 +8,6 @@ import (
 
 	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/internal/protocol"
-	"github.com/onced/onced/wire"
 )
 
 // A browser shows the response to a form to the customer. So it gets the gateway's errors as a short
@@ -36,7 +35,7 @@ func submitsForm(r *http.Request) bool {
 func adviceFor(p *protocol.Problem) (title, advice string) {
 	const checkFirst = "Check your orders or contact us before you try again, so that you do not pay twice."
 	switch {
-	case p.Is(wire.Unauthenticated):
+	case p.Is(protocol.Unauthenticated):
 		return "Please log in", "You are not logged in, or your login has expired. Log in, and check your orders before you submit the form again."
 	case p.Is(protocol.SameRequest):
 		return "Already submitted", "The same request was submitted a moment ago, so this one was not processed. " + checkFirst
@@ -46,7 +45,7 @@ func adviceFor(p *protocol.Problem) (title, advice string) {
 		return "Already submitted", "This form was submitted before, and its result cannot be shown again. " + checkFirst
 	case p.Is(protocol.Cancelled):
 		return "Cancelled", "This request was cancelled, and was not processed."
-	case p.Is(wire.UpstreamFailed) && !p.Retryable, p.Is(protocol.OutcomeUnknown) && !p.Retryable, p.Is(protocol.CredentialChanged) && !p.Retryable:
+	case p.Is(protocol.UpstreamFailed) && !p.Retryable, p.Is(protocol.OutcomeUnknown) && !p.Retryable, p.Is(protocol.CredentialChanged) && !p.Retryable:
 		return "Your request may have been processed", checkFirst
 	case p.Retryable:
 		return "Not finished yet", "Wait a moment, then reload this page and confirm that the form is sent again. Do not fill in a new form: your request may be in progress."

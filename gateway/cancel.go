@@ -10,10 +10,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/holder"
 	"github.com/onced/onced/internal/protocol"
-	"github.com/onced/onced/wire"
 )
 
 // cancelKey lets a client cancel a key: while it is cancelled, no request with that key runs.
@@ -30,7 +30,7 @@ func (g *Gateway) cancelKey(x *exchange) error {
 	case http.MethodPost:
 	default:
 		x.w.Header().Set("Allow", "POST, OPTIONS")
-		return wire.MethodNotAllowed
+		return protocol.MethodNotAllowed
 	}
 	if err := g.bufferBody(x, 16<<10); err != nil {
 		return err
@@ -121,9 +121,9 @@ func (c *cancellation) Claim(ctx context.Context, wait time.Duration) (*protocol
 		return nil, protocol.CredentialChanged.With("this key has a response in an earlier key scope, which may be that of another request: nothing was cancelled. Send the request again, with the same key")
 	}
 	if o.Code != fsm.Code_OK {
-		return nil, wire.ProblemOfCancel(o)
+		return nil, respond.ProblemOfCancel(o)
 	}
-	return wire.Retention(o), nil
+	return respond.Retention(o), nil
 }
 
 // UnknownAttempt implements holder.Keys. It returns how to ask the service what became of an earlier

@@ -8,8 +8,8 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
 
+	"github.com/onced/onced/internal/httpserver"
 	"github.com/onced/onced/internal/protocol"
-	"github.com/onced/onced/wire"
 )
 
 // outcome is the value of the label "outcome" in the metrics: what the client got. "" means not yet known.
@@ -93,7 +93,7 @@ func (m *metrics) observe(x *exchange, took time.Duration) {
 func (g *Gateway) logAccess(x *exchange, took time.Duration) {
 	var more []any
 	if x.upstreamTook > 0 {
-		more = append(more, "upstream_ms", wire.Milliseconds(x.upstreamTook))
+		more = append(more, "upstream_ms", httpserver.Milliseconds(x.upstreamTook))
 	}
 	if x.key.Namespace != "" && x.key.Key != "" {
 		more = append(more, "operation", x.key.Operation())
@@ -101,5 +101,5 @@ func (g *Gateway) logAccess(x *exchange, took time.Duration) {
 	if x.reuseReason != "" {
 		more = append(more, "reason", x.reuseReason)
 	}
-	wire.Access{Port: "gateway", Route: x.routeName(), Outcome: string(x.outcome), Status: x.w.status, Took: took}.Log(g.log, x.r, more...)
+	httpserver.Access{Port: "gateway", Route: x.routeName(), Outcome: string(x.outcome), Status: x.w.status, Took: took}.Log(g.log, x.r, more...)
 }

@@ -8,7 +8,6 @@ import (
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/virtual"
-	"github.com/onced/onced/wire"
 )
 
 // services sets the service names of the gateways of a rig.
@@ -78,10 +77,10 @@ func TestARequestMayPassTheGatewaysOfTwoServices(t *testing.T) {
 
 func TestNamesOfServices(t *testing.T) {
 	for name, want := range map[string]bool{
-		"payments": true, "a": true, "Pay_ments-2.eu": true, strings.Repeat("a", wire.MaxService): true,
-		"": false, strings.Repeat("a", wire.MaxService+1): false, "a/b": false, "a b": false, "header:x": false, "zahlungsströme": false,
+		"payments": true, "a": true, "Pay_ments-2.eu": true, strings.Repeat("a", protocol.MaxService): true,
+		"": false, strings.Repeat("a", protocol.MaxService+1): false, "a/b": false, "a b": false, "header:x": false, "zahlungsströme": false,
 	} {
-		if wire.IsService(name) != want {
+		if protocol.IsService(name) != want {
 			t.Errorf("%q: %v", name, !want)
 		}
 	}

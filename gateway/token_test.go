@@ -7,8 +7,9 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/httpserver"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/virtual"
-	"github.com/onced/onced/wire"
 )
 
 // changeToken gives a token a new secret, and returns the token's text.
@@ -30,7 +31,7 @@ func TestATokenIsTheCallersNamespaceAndNotTheServices(t *testing.T) {
 		var audit bytes.Buffer // read once the gateway has answered
 		g := startRig(t, 1, func(c *Config) {
 			c.Default.Namespace = "token"
-			c.Audit = wire.NewAudit(slog.New(slog.NewTextHandler(&audit, nil)))
+			c.Audit = httpserver.NewAudit(slog.New(slog.NewTextHandler(&audit, nil)))
 		})
 		shop := g.changeToken(fsm.Kind_CREATE_TOKEN, "shop", "1", fsm.Role_CLIENT)
 		bank := g.changeToken(fsm.Kind_CREATE_TOKEN, "bank", "1", fsm.Role_CLIENT)
@@ -43,7 +44,7 @@ func TestATokenIsTheCallersNamespaceAndNotTheServices(t *testing.T) {
 		sent("k", bank, "Bearer old").wants(200).first()
 		renewed := g.changeToken(fsm.Kind_ROTATE_TOKEN, "shop", "2", fsm.Role_CLIENT)
 		sent("k", renewed, "Bearer new").wants(200).replay()
-		sent("k", shop, "Bearer old").wantsHeader("WWW-Authenticate", wire.TokenHeader).wantsProblem(401, "unauthenticated")
+		sent("k", shop, "Bearer old").wantsHeader("WWW-Authenticate", protocol.TokenHeader).wantsProblem(401, "unauthenticated")
 		sent("k", monitor, "").wantsProblem(403, "forbidden")
 		g.send(0, post("/x", "k", "x")).wantsProblem(401, "unauthenticated")
 		g.send(0, post("/x", "k", "x", "Onced-Token", bank, "Onced-Token", renewed)).wantsProblem(401, "unauthenticated")

@@ -9,9 +9,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/gateway/upstream"
+	"github.com/onced/onced/internal/httpserver"
 	"github.com/onced/onced/internal/protocol"
-	"github.com/onced/onced/wire"
 )
 
 // responseWriter is an http.ResponseWriter that knows whether the header was sent. It gives up on a
@@ -90,7 +91,7 @@ func (w *responseWriter) WriteHeader(status int) {
 }
 
 func (w *responseWriter) setWriteDeadline() error {
-	return wire.BoundWrite(w.ResponseWriter, w.timeout)
+	return httpserver.BoundWrite(w.ResponseWriter, w.timeout)
 }
 
 // Write implements io.Writer. It sends b in pieces, and each has its own time limit.
@@ -101,7 +102,7 @@ func (w *responseWriter) Write(b []byte) (int, error) {
 	if w.goneTimer != nil && w.goneTimer.Stop() { // it was running, so start it anew after this write
 		defer w.goneTimer.Reset(w.goneTimeout)
 	}
-	return wire.WritePieces(w.ResponseWriter, b, w.timeout)
+	return httpserver.WritePieces(w.ResponseWriter, b, w.timeout)
 }
 
 // FlushError implements Flush for http.ResponseController.
@@ -122,8 +123,8 @@ func (w *responseWriter) closeGently() {
 
 // refuse sends one of the gateway's own errors.
 func (w *responseWriter) refuse(p *protocol.Problem) {
-	if p == wire.UpstreamUnreachable {
-		wire.MarkUnsent(w.ResponseWriter)
+	if p == protocol.UpstreamUnreachable {
+		respond.MarkUnsent(w.ResponseWriter)
 	}
 	w.pages.Allow(w.Header())
 	switch {

@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/onced/onced/wire"
+	"github.com/onced/onced/internal/protocol"
 )
 
 func TestTheNextPageOfBlockedKeysCanBeginWithAHyphen(t *testing.T) {
@@ -33,7 +33,7 @@ func TestBlockedKeysAreListedWithATokenThatMayNotReadTheStatus(t *testing.T) {
 	keys := s.Config.Handler
 	s.Config.Handler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/v1/cluster" {
-			wire.Forbidden.Write(w)
+			protocol.Forbidden.Write(w)
 			return
 		}
 		keys.ServeHTTP(w, r)

@@ -14,7 +14,7 @@ import (
 
 	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/internal/cert"
-	"github.com/onced/onced/wire"
+	"github.com/onced/onced/internal/httpserver"
 )
 
 func TestNoGatewayIsCutOffByARotation(t *testing.T) {
@@ -39,7 +39,7 @@ func TestNoGatewayIsCutOffByARotation(t *testing.T) {
 		}
 		fmt.Fprintf(w, `{"nodes":[{"id":"n1","cluster_file":%q}],"gateways":[{"name":"web-1:9001","missing_authority":"onced cluster AB"}]}`, k.Digest())
 	})}
-	go server.Serve(wire.Listener(l, 10, securePort(k, "api", true)))
+	go server.Serve(httpserver.Listener(l, 10, securePort(k, "api", true)))
 	defer server.Close()
 	rotate := func(args ...string) (string, error) {
 		var out bytes.Buffer

@@ -7,14 +7,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/shed"
-	"github.com/onced/onced/wire"
 )
 
 func TestACommandPrintsTheRetryAfterThatItSaysToObey(t *testing.T) {
 	for ending, p := range map[string]*protocol.Problem{
-		"(503). Retry-After is 7 s": wire.ProblemOf(&shed.Refusal{RetryAfter: 7 * time.Second}),
+		"(503). Retry-After is 7 s": respond.ProblemOf(&shed.Refusal{RetryAfter: 7 * time.Second}),
 		"(503)":                     protocol.Unavailable, // its detail does not speak of the header
 	} {
 		s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { p.Write(w) }))

@@ -102,7 +102,7 @@ func settingRow(f *kong.Flag) string {
 	return fmt.Sprintf("| `%s` | %s | %s |\n", f.Name, byDefault, meaning)
 }
 
-// errorRows returns the beginning of a row for each problem in packages wire and rules.
+// errorRows returns the beginning of a row for each problem in package protocol.
 func errorRows(t *testing.T) (rows []string) {
 	visit := func(node ast.Node) bool {
 		literal, ok := node.(*ast.CompositeLit)
@@ -127,13 +127,11 @@ func errorRows(t *testing.T) (rows []string) {
 		}
 		return false
 	}
-	for _, name := range []string{"../../wire/problem.go", "../../internal/protocol/problem.go"} {
-		file, err := parser.ParseFile(token.NewFileSet(), name, nil, parser.SkipObjectResolution)
-		if err != nil {
-			t.Fatal(err)
-		}
-		ast.Inspect(file, visit)
+	file, err := parser.ParseFile(token.NewFileSet(), "../../internal/protocol/problem.go", nil, parser.SkipObjectResolution)
+	if err != nil {
+		t.Fatal(err)
 	}
+	ast.Inspect(file, visit)
 	if len(rows) < 20 {
 		t.Fatalf("only %d problems", len(rows))
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus/collectors"
 
 	"github.com/onced/onced/api"
+	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/cluster/peer"
 	"github.com/onced/onced/cluster/status"
@@ -22,11 +23,11 @@ import (
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/cert"
 	"github.com/onced/onced/internal/configcheck"
+	"github.com/onced/onced/internal/httpserver"
 	"github.com/onced/onced/internal/link"
 	"github.com/onced/onced/internal/logging"
 	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/timers"
-	"github.com/onced/onced/wire"
 )
 
 // This file runs `onced serve`. settings_flags.go declares serveCmd, its flags.
@@ -83,12 +84,12 @@ func (c *serveCmd) Run(s *console.Session) error {
 	if health != nil {
 		defer health.Close()
 	}
-	audit := wire.NewAudit(logging.New(s.Stderr, "json", slog.LevelInfo).With("node", c.NodeID))
+	audit := httpserver.NewAudit(logging.New(s.Stderr, "json", slog.LevelInfo).With("node", c.NodeID))
 	proxy := &gatewayServer{} // without --upstream it stays empty, and does nothing
 	if gatewayListener != nil {
 		// A gateway reports itself for `onced status`. This one needs no HTTP call for that.
 		report := func(_ context.Context, g status.Gateway) error { node.HearGateway(g); return nil }
-		port := wire.NodeListener(gatewayListener, c.maxConnections(), securePort(certificates, "gateway", c.GatewayTLS), node.NewKeys().Overloaded)
+		port := httpserver.NodeListener(gatewayListener, c.maxConnections(), securePort(certificates, "gateway", c.GatewayTLS), node.NewKeys().Overloaded)
 		if proxy, err = c.startGateway(s.Ctx, port, c.gatewayConfig(node, audit, log, metrics), c.NodeID, report); err != nil {
 			return errors.Join(err, node.Close())
 		}
@@ -98,11 +99,11 @@ func (c *serveCmd) Run(s *console.Session) error {
 	handler := proxy.withUpstreamCheck(api.New(c.apiConfig(node, certificates, audit, log, metrics)))
 	// link adds connections that carry many commands of a gateway. WithFailover answers 503 early while
 	// this node is cut off, if the caller can try another node.
-	server := link.NewServer(api.NewHTTPServer(wire.WithFailover(handler, node.CutOff)))
+	server := link.NewServer(api.NewHTTPServer(respond.WithFailover(handler, node.CutOff)))
 	// What net/http logs itself only matters for debugging, such as clients that disconnect.
 	server.ErrorLog = slog.NewLogLogger(log.Handler(), slog.LevelDebug)
 	log.Info("serving", "version", version, "build", builtWith(), "node", c.NodeID, "http", listener.Addr().String(), "raft", c.RaftAddr, "data", c.DataDir)
-	apiPort := wire.NodeListener(listener, c.maxConnections(), securePort(certificates, "api", c.TLS != ""), node.NewKeys().Overloaded)
+	apiPort := httpserver.NodeListener(listener, c.maxConnections(), securePort(certificates, "api", c.TLS != ""), node.NewKeys().Overloaded)
 	return c.serve(s.Ctx, server, proxy, apiPort, node, log)
 }
 
@@ -264,7 +265,7 @@ func (c *serveCmd) openCertificates(log *slog.Logger, metrics prometheus.Registe
 }
 
 // securePort returns the TLS setup of a port for clients, or nil for plain text.
-func securePort(certificates *cert.Keeper, name string, on bool) wire.SecurePort {
+func securePort(certificates *cert.Keeper, name string, on bool) httpserver.SecurePort {
 	if !on {
 		return nil
 	}

@@ -17,7 +17,7 @@ import (
 	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/cert"
 	"github.com/onced/onced/internal/configcheck"
-	"github.com/onced/onced/wire"
+	"github.com/onced/onced/internal/httpserver"
 )
 
 // This file declares the flags of serve and gateway, and builds the Config of each package from them.
@@ -150,7 +150,7 @@ func (c *serveCmd) knownNames() []string {
 	return names
 }
 
-func (c *serveCmd) apiConfig(node *cluster.Node, certificates *cert.Keeper, audit *wire.Audit, log *slog.Logger, metrics *prometheus.Registry) api.Config {
+func (c *serveCmd) apiConfig(node *cluster.Node, certificates *cert.Keeper, audit *httpserver.Audit, log *slog.Logger, metrics *prometheus.Registry) api.Config {
 	return api.Config{
 		Cluster: node, NewKeys: node.NewKeys(), TTL: c.Default.TTL, Lease: c.Lease,
 		MaxBody: c.MaxBody, MaxWait: c.MaxWait, MaxInFlight: c.MaxInFlight, MaxInFlightPerNamespace: c.MaxInFlightPerNamespace, MaxWaiters: c.MaxWaiters,
@@ -188,7 +188,7 @@ func (c *sharedFlags) gatewayRoutes() []gateway.Route {
 	return routes
 }
 
-func (c *sharedFlags) gatewayConfig(nodes gateway.Cluster, audit *wire.Audit, log *slog.Logger, metrics prometheus.Registerer) gateway.Config {
+func (c *sharedFlags) gatewayConfig(nodes gateway.Cluster, audit *httpserver.Audit, log *slog.Logger, metrics prometheus.Registerer) gateway.Config {
 	cfg := c.gatewaySettings
 	cfg.Service, cfg.AccessLog = c.serviceName(), c.AccessLog
 	cfg.Cluster, cfg.Routes, cfg.Audit, cfg.Log, cfg.Metrics = nodes, c.gatewayRoutes(), audit, log, metrics

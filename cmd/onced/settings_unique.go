@@ -7,7 +7,7 @@ import (
 
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/internal/configcheck"
-	"github.com/onced/onced/wire"
+	"github.com/onced/onced/internal/jsonbody"
 )
 
 // uniqueMistakes returns everything that is wrong with --unique. A doubtful name is certainly wrong only for a node
@@ -30,7 +30,7 @@ func (c *serveCmd) uniqueMistakes() (m configcheck.Mistakes) {
 func (c *serveCmd) doubtfulUnique() map[string]error {
 	doubtful := map[string]error{}
 	for _, name := range c.Unique {
-		if why := wire.UniqueMistake(name); why != "" {
+		if why := jsonbody.UniqueMistake(name); why != "" {
 			doubtful[name] = fmt.Errorf("--unique %q: %s. If your data really has this name, start without it, and add it with `onced unique add --force`", name, why)
 		}
 	}

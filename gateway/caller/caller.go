@@ -36,9 +36,10 @@ import (
 	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/gateway/upstream"
 	"github.com/onced/onced/internal/httppool"
+	"github.com/onced/onced/internal/httpserver"
+	"github.com/onced/onced/internal/jsonbody"
 	"github.com/onced/onced/internal/loglimit"
 	"github.com/onced/onced/internal/protocol"
-	"github.com/onced/onced/wire"
 )
 
 const (
@@ -108,8 +109,8 @@ func (r *Refusal) Unwrap() error { return r.problem }
 var (
 	// callerUnknown is the error if the service neither names the caller nor rejects the credentials.
 	callerUnknown   = protocol.Unavailable.WithTitle("The caller could not be identified").With("the identity request to the service failed: nothing was claimed, send the same request again")
-	callerRejected  = wire.Unauthenticated.With("the service does not accept these credentials: nothing was claimed. Renew them, and send the same request again, with the same key")
-	callerForbidden = wire.Forbidden.With("the service does not allow these credentials: nothing was claimed")
+	callerRejected  = protocol.Unauthenticated.With("the service does not accept these credentials: nothing was claimed. Renew them, and send the same request again, with the same key")
+	callerForbidden = protocol.Forbidden.With("the service does not allow these credentials: nothing was claimed")
 )
 
 // Request is a client's request, and what Identify has learned about it.
@@ -148,7 +149,7 @@ func (c *Callers) find(x *Request) result {
 	}
 	list := strings.Join(names, " or ")
 	refusal := &Refusal{
-		problem: wire.Unauthenticated.With("send your credentials in the header " + list + ": keys are scoped to their caller"),
+		problem: protocol.Unauthenticated.With("send your credentials in the header " + list + ": keys are scoped to their caller"),
 		Why:     "the request has no " + list + " for caller-url. Name the header with the credentials in caller-headers, and give guests a route with another namespace",
 	}
 	if x.own && x.Form { // the session cookie has expired, so ask where the login page is
@@ -201,7 +202,7 @@ func (c *Callers) askCaller(x *Request) result {
 			err = fmt.Errorf("no complete response within %v: make that endpoint faster: %w", timeout, err)
 		}
 		label, found = "failed", result{refusal: &Refusal{problem: callerUnknown, Unsent: errors.Is(err, upstream.ErrUnreachable), Why: "the identity request to caller-url fails: " + err.Error()}}
-		wire.WarnThrottled(&c.failureLog, wire.Traced(c.Log, x.HTTP), "the identity request to caller-url failed, so requests with a key get 503", "route", x.Route.Path, "url", x.Route.CallerURL, "err", err)
+		httpserver.WarnThrottled(&c.failureLog, httpserver.Traced(c.Log, x.HTTP), "the identity request to caller-url failed, so requests with a key get 503", "route", x.Route.Path, "url", x.Route.CallerURL, "err", err)
 	case found.refusal != nil:
 		label = "refused"
 	}
@@ -231,7 +232,7 @@ func (c *Callers) sendIdentityRequest(ctx context.Context, x *Request, without s
 	id, err := readCallerID(res, x.Route.CallerID)
 	if errors.Is(err, errNobody) {
 		if _, worked := c.worked.Load(x.Route); !worked {
-			wire.WarnThrottled(&c.failureLog, c.Log, "caller-url has not identified any caller yet: either this session has expired, or caller-id is wrong and all requests with a key get 401",
+			httpserver.WarnThrottled(&c.failureLog, c.Log, "caller-url has not identified any caller yet: either this session has expired, or caller-id is wrong and all requests with a key get 401",
 				"route", x.Route.Path, "url", x.Route.CallerURL, "err", err)
 		}
 		return result{refusal: &Refusal{problem: callerRejected, Why: "caller-url returned no caller id: " + err.Error()}}, nil
@@ -264,7 +265,7 @@ func (c *Callers) refusalOf(x *Request, asked *url.URL, res *http.Response) *Ref
 	case status/100 != 3 || err != nil || to.Host == "" && to.Path == "":
 	case to.Path != "" && strings.TrimSuffix(to.Path, "/") == strings.TrimSuffix(asked.Path, "/"):
 		refusal.Why = "caller-url redirects to itself, so requests with a key get 401: correct its trailing slash, or have the load balancer send X-Forwarded-Proto"
-		wire.WarnThrottled(&c.failureLog, c.Log, refusal.Why, "route", x.Route.Path, "url", x.Route.CallerURL, "to", (&url.URL{Scheme: to.Scheme, Host: to.Host, Path: to.Path}).String())
+		httpserver.WarnThrottled(&c.failureLog, c.Log, refusal.Why, "route", x.Route.Path, "url", x.Route.CallerURL, "to", (&url.URL{Scheme: to.Scheme, Host: to.Host, Path: to.Path}).String())
 	case x.own || to.Host != "": // a path on another host may be out of the browser's reach
 		refusal.login = asked.ResolveReference(to)
 	}
@@ -296,7 +297,7 @@ func readCallerID(res *http.Response, fields []string) (string, error) {
 	if len(fields) == 0 {
 		fields = []string{"sub"}
 	}
-	text, _ := wire.JSONText(body) // if it is no JSON, no field is found
+	text, _ := jsonbody.JSONText(body) // if it is no JSON, no field is found
 	var ids []string
 	for _, field := range fields {
 		var id string
@@ -316,14 +317,14 @@ func readCallerID(res *http.Response, fields []string) (string, error) {
 // idInBody returns the id in a field of a JSON body, or "" if the body says that there is none. A
 // body that is no JSON, such as a maintenance page, says nothing about the login, and is an error.
 func idInBody(body []byte, field string) (string, error) {
-	value := wire.FindField(body, field)
+	value := jsonbody.FindField(body, field)
 	switch kind := value.Kind(); {
 	case kind == 't', kind == '{', kind == '[':
 		return "", fmt.Errorf("the field %s of its response is neither text nor a number: set caller-id to the field that identifies the caller", field)
 	case len(value) == 0 && len(bytes.TrimSpace(body)) > 0 && !json.Valid(body):
 		return "", errors.New("its response is not JSON: use a path that returns JSON, or set caller-id to header:NAME")
 	}
-	return wire.TextOf(value), nil
+	return jsonbody.TextOf(value), nil
 }
 
 // loginLocation returns where a browser logs in. login is the service's redirect for the identity

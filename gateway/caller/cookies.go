@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/onced/onced/wire"
+	"github.com/onced/onced/internal/httpserver"
 )
 
 // Some logins replace a cookie whenever it is used, and treat the old one as stolen. The identity
@@ -35,7 +35,7 @@ func (c *Callers) takeCookies(x *Request, host string, lines []string) {
 		case ours, err == nil && cookie.Domain != "" && strings.HasSuffix("."+shop.Hostname(), "."+strings.TrimPrefix(cookie.Domain, ".")):
 			x.SetCookies = append(x.SetCookies, line)
 		default:
-			wire.WarnThrottled(&c.cookieLog, c.Log, "a cookie that another host sets at caller-url is dropped. If it renews your sessions, give it your site's Domain", "route", x.Route.Path, "url", x.Route.CallerURL)
+			httpserver.WarnThrottled(&c.cookieLog, c.Log, "a cookie that another host sets at caller-url is dropped. If it renews your sessions, give it your site's Domain", "route", x.Route.Path, "url", x.Route.CallerURL)
 		}
 	}
 }

@@ -8,7 +8,6 @@ import (
 
 	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/protocol"
-	"github.com/onced/onced/wire"
 )
 
 // A change of the configuration can move a request to another namespace, where its retry would look
@@ -35,7 +34,7 @@ func (all *Router) earlierScope(id Identity) earlier {
 	beforeCaller, alone := rt.sourcesBeforeCaller(id.Sent.Header)
 	try := func(sources config.Sources, reason Reason) earlier {
 		s, err := readScope(sources, id.Sent, id.CallerID)
-		if err != nil || sources.ByToken() || wire.ServiceNamespace(all.service, s.namespace()) == id.Namespace {
+		if err != nil || sources.ByToken() || protocol.ServiceNamespace(all.service, s.namespace()) == id.Namespace {
 			return earlier{} // the request would have been refused, or had the same namespace
 		}
 		oneCaller := slices.Equal(sources, rt.Scope) || alone && slices.Equal(sources, beforeCaller)
@@ -67,7 +66,7 @@ func (all *Router) formerPlace(id Identity, own scope, before earlier) Place {
 		})
 		return Place{
 			Reason:    before.reason,
-			Namespace: wire.ServiceNamespace(all.service, before.namespace()),
+			Namespace: protocol.ServiceNamespace(all.service, before.namespace()),
 			Replayed:  !before.shared && !ambiguous,
 			// Another request there may be that of another route. But it may also be this purchase with a changed body.
 			Reused: id.Route.IsPayment() && !mayBeStrangers,
@@ -75,7 +74,7 @@ func (all *Router) formerPlace(id Identity, own scope, before earlier) Place {
 	}
 	// Release 0.1.0 knew only one source, and took "bearer  t" and "Bearer t" for two callers.
 	if i := own.onlyValue(); i >= 0 && normalized(own.sources[i], own.values[i]) != own.values[i] {
-		return Place{Reason: Release010, Namespace: wire.ServiceNamespace(all.service, hashed(own.sources[i], own.values[i])), Replayed: true, Reused: true}
+		return Place{Reason: Release010, Namespace: protocol.ServiceNamespace(all.service, hashed(own.sources[i], own.values[i])), Replayed: true, Reused: true}
 	}
 	return Place{}
 }

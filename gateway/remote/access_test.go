@@ -17,9 +17,9 @@ import (
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/cert"
 	"github.com/onced/onced/internal/holder"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
-	"github.com/onced/onced/wire"
 )
 
 // createToken creates a token in the cluster, and returns its text.
@@ -141,7 +141,7 @@ func TestANodeThatRefusesTheTokenIsAskedOnceASecond(t *testing.T) {
 				return
 			}
 			checks <- time.Now()
-			wire.Unauthenticated.Write(w)
+			protocol.Unauthenticated.Write(w)
 		})
 		c := connect(t, nodes, func(cfg *Config) {
 			cfg.Token = old

@@ -13,12 +13,12 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway"
 	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
-	"github.com/onced/onced/wire"
 )
 
 // island is a cluster of three whose first node can be cut off from its peers. Gateways still reach
@@ -106,7 +106,7 @@ func (s *island) charger(t *testing.T, c gateway.Cluster, cutOff func() bool) (c
 		r, w := httptest.NewRequest(http.MethodPost, "/charges", nil), httptest.NewRecorder()
 		r.Header.Set(protocol.KeyHeader, key)
 		r.Header.Set(protocol.FailoverHeader, protocol.FailoverDefault)
-		wire.WithFailover(g, cutOff).ServeHTTP(w, r)
+		respond.WithFailover(g, cutOff).ServeHTTP(w, r)
 		return fmt.Sprintf("%d %s, replayed: %s", w.Code, w.Body, w.Header().Get("Idempotent-Replayed"))
 	}, reconnect
 }

@@ -19,10 +19,10 @@ import (
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/cert"
+	"github.com/onced/onced/internal/httpserver"
 	"github.com/onced/onced/internal/link"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
-	"github.com/onced/onced/wire"
 )
 
 // overLink calls send, and checks that none of its commands reaches m as an HTTP request of its own.
@@ -82,7 +82,7 @@ func TestEachCommandOnALinkIsCheckedAndCounted(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		metrics, audit := prometheus.NewRegistry(), new(lines)
 		node, trusted := startSecure(t, viaLink, func(m *testNode) {
-			m.api.Metrics, m.api.Audit = metrics, wire.NewAudit(slog.New(slog.NewTextHandler(audit, nil)))
+			m.api.Metrics, m.api.Audit = metrics, httpserver.NewAudit(slog.New(slog.NewTextHandler(audit, nil)))
 		})
 		var token atomic.Pointer[string]
 		token.Store(new(node.createToken("first", fsm.Role_GATEWAY)))

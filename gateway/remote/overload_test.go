@@ -13,11 +13,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/holder"
 	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/eventually"
-	"github.com/onced/onced/wire"
 )
 
 // commandCounts are the commands that have reached a node.
@@ -62,7 +62,7 @@ func connectToAll(t *testing.T, nodes []*testNode) *Cluster {
 func (c *Cluster) wantsRefusal(t *testing.T, key string, retryAfter int64) {
 	t.Helper()
 	_, err := c.Begin(t.Context(), claimOf(key), patience)
-	if !errors.Is(err, protocol.Overloaded) || wire.ProblemOf(err).Status != http.StatusServiceUnavailable || wire.ProblemOf(err).RetryAfter != retryAfter {
+	if !errors.Is(err, protocol.Overloaded) || respond.ProblemOf(err).Status != http.StatusServiceUnavailable || respond.ProblemOf(err).RetryAfter != retryAfter {
 		t.Fatalf("claim of %s: %v, want a refusal for %d s", key, err, retryAfter)
 	}
 }
@@ -185,7 +185,7 @@ func TestTheRefusalOfAnOverloadedNodeReachesTheCaller(t *testing.T) {
 		for i := range 50 { // some still pass
 			key, sentAt := fmt.Sprint(i), time.Now()
 			if _, err := c.Begin(t.Context(), claimOf(key), 0); err != nil {
-				p := wire.ProblemOf(err)
+				p := respond.ProblemOf(err)
 				if !p.Is(protocol.Overloaded) || p.RetryAfter < minOverloadPause || time.Since(sentAt) > 3*time.Second || nodes[0].record(key) != nil {
 					t.Errorf("after %v, the claim got %+v", time.Since(sentAt), p)
 				}

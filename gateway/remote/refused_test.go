@@ -7,10 +7,10 @@ import (
 	"testing"
 	"time"
 
+	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/tests/virtual"
-	"github.com/onced/onced/wire"
 )
 
 func TestAWrongTokenIsNotBlamedOnTheQuorum(t *testing.T) {
@@ -21,7 +21,7 @@ func TestAWrongTokenIsNotBlamedOnTheQuorum(t *testing.T) {
 			cfg.File, cfg.Token, cfg.Timeout = trusted, node.createToken("shop", fsm.Role_CLIENT), 100*time.Millisecond
 		})
 		_, err := c.Blocked(t.Context(), fsm.Key{}, 1)
-		p := wire.ProblemOf(err)
+		p := respond.ProblemOf(err)
 		if !errors.Is(err, cluster.ErrUnavailable) || p.Status != http.StatusServiceUnavailable || !p.Retryable {
 			t.Fatalf("after %v, the client gets %+v", err, p)
 		}

@@ -11,15 +11,16 @@ import (
 	"time"
 
 	"github.com/onced/onced/api"
+	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway"
 	"github.com/onced/onced/internal/cert"
+	"github.com/onced/onced/internal/httpserver"
 	"github.com/onced/onced/internal/link"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/inprocess"
 	"github.com/onced/onced/internal/tests/virtual"
-	"github.com/onced/onced/wire"
 )
 
 var _ gateway.Cluster = (*Cluster)(nil)
@@ -51,7 +52,7 @@ type testNode struct {
 	via    transport
 	cfg    cluster.Config
 	api    api.Config
-	secure wire.SecurePort
+	secure httpserver.SecurePort
 	addr   string
 	node   *cluster.Node
 	server *link.Server
@@ -92,7 +93,7 @@ func (m *testNode) start() {
 	node := inprocess.Open(m.t, m.cfg)
 	cfg := m.api
 	cfg.Cluster, cfg.Log = node, m.cfg.Log
-	handler := wire.WithFailover(api.New(cfg), node.CutOff)
+	handler := respond.WithFailover(api.New(cfg), node.CutOff)
 	l, err := virtual.Listen(m.addr)
 	if err != nil {
 		m.t.Fatal(err)
@@ -111,7 +112,7 @@ func (m *testNode) start() {
 	server, served := m.server, m.served
 	go func() {
 		defer close(served)
-		_ = server.Serve(wire.Listener(l, 10_000, m.secure))
+		_ = server.Serve(httpserver.Listener(l, 10_000, m.secure))
 	}()
 }
 

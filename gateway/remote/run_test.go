@@ -17,7 +17,6 @@ import (
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/eventually"
-	"github.com/onced/onced/wire"
 )
 
 func TestAKeyIsClaimedCompletedAndReplayed(t *testing.T) {
@@ -79,7 +78,7 @@ func TestAReplayDoesNotSetTheClock(t *testing.T) {
 			if err != nil {
 				t.Error(err)
 			}
-			w.Header().Set(wire.ClusterHeader, answer.Header().Get(wire.ClusterHeader))
+			w.Header().Set(protocol.ClusterHeader, answer.Header().Get(protocol.ClusterHeader))
 			_, _ = w.Write(body)
 		})
 		before := c.Now()

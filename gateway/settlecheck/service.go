@@ -15,8 +15,8 @@ import (
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/holder"
+	"github.com/onced/onced/internal/httpserver"
 	"github.com/onced/onced/internal/protocol"
-	"github.com/onced/onced/wire"
 )
 
 // This file sends requests and outcome checks, and reads their responses as a gateway would.
@@ -115,7 +115,7 @@ func (t *check) checkUsable(a *serviceAnswer, fence int) error {
 	switch exactPath := protocol.SlashRedirect(t.OutcomeURL.Path, a.status, a.header); {
 	case exactPath != "":
 		return fmt.Errorf("the service redirects the outcome check to a path that differs only by a trailing slash: use %s, here and in the route's settle", exactPath)
-	case wire.Refused(a.status):
+	case httpserver.Refused(a.status):
 		return fmt.Errorf("the service responded to the outcome check with %d: the gateway does not send the client's token in outcome checks. Allow POST %s without a token, or verify a shared secret there and pass it with --settle-header and --settle-header-file", a.status, t.OutcomeURL.Path)
 	case a.status == http.StatusBadRequest, a.status/100 == 3:
 		return fmt.Errorf("the service responded to the outcome check with %d, not 200. %s", a.status, repeatHint)
@@ -133,7 +133,7 @@ func (t *check) run(ctx context.Context, what Request, fence int) (*serviceAnswe
 	what.Header = what.Header.Clone()
 	what.Header.Set("Idempotency-Key", "settle-check-"+t.Operation)
 	a, err := t.send(ctx, t.Method, t.RequestURL, what, fence)
-	if err == nil && wire.Refused(a.status) {
+	if err == nil && httpserver.Refused(a.status) {
 		return nil, fmt.Errorf("the service responded to %s %s with %d: %w. Use --header to pass a token that stays valid for the whole check", t.Method, t.RequestURL.Path, a.status, errCredential)
 	}
 	return a, err

@@ -12,7 +12,6 @@ import (
 
 	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/protocol"
-	"github.com/onced/onced/wire"
 )
 
 // RemoveHopByHop removes the headers that belong to one connection.
@@ -56,7 +55,7 @@ func (us *Service) prepareHeader(h http.Header, in *http.Request) {
 		switch http.CanonicalHeaderKey(strings.ReplaceAll(name, "_", "-")) {
 		case config.OperationHeader, config.FenceHeader, config.AttemptHeader, config.SameAsHeader, config.FingerprintHeader, config.MethodHeader, config.PathHeader, protocol.OutcomeHeader, config.AllowSameHeader:
 			delete(h, name)
-		case wire.TokenHeader:
+		case protocol.TokenHeader:
 			if us.HideToken {
 				delete(h, name)
 			}

@@ -1,4 +1,4 @@
-// Package jsonbody finds values in the JSON that clients send, and puts them into a canonical form for hashing.
+// Package jsonbody parses the bodies that clients send, finds values in them, and puts them into a canonical form for hashing.
 package jsonbody
 
 import (

@@ -70,6 +70,33 @@ var (
 		Detail: "internal error: see the node's log. Send the same request again, with the same key", Retryable: true}
 )
 
+// The problems that only nodes and gateways answer with, and the middleware does not.
+var (
+	NotFound = &Problem{Slug: "not-found", Title: "Not found", Status: http.StatusNotFound,
+		Detail: "there is no endpoint at this path: paths are exact, as in POST /create without a trailing slash. GET /openapi.yaml lists them"}
+	KeyUnknown = &Problem{Slug: "key-unknown", Title: "The key is unknown", Status: http.StatusNotFound,
+		Detail: "there is no record of this key"}
+	MethodNotAllowed = &Problem{Slug: "method-not-allowed", Title: "Method not allowed", Status: http.StatusMethodNotAllowed,
+		Detail: "use a method listed in the Allow header"}
+	UnsupportedMediaType = &Problem{Slug: "unsupported-media-type", Title: "Unsupported media type", Status: http.StatusUnsupportedMediaType,
+		Detail: "send the body as application/json, in UTF-8"}
+	// CallerOverloaded is Overloaded for the requests of one caller. Clients treat both alike, so
+	// they share a slug.
+	CallerOverloaded = &Problem{Slug: "overloaded", Title: "Too many requests in flight", Status: http.StatusTooManyRequests, Retryable: true, RetryAfter: 1,
+		Detail: "this caller has too many requests in flight at this node: nothing was claimed, retry later"}
+	UpstreamUnreachable = &Problem{Slug: "upstream-unreachable", Title: "The upstream cannot be reached", Status: http.StatusBadGateway, Retryable: true,
+		Detail: "no connection to the upstream could be made: nothing was sent to it, so the request can be repeated"}
+	UpstreamFailed = &Problem{Slug: "upstream-failed", Title: "No response from the upstream", Status: http.StatusBadGateway,
+		Detail: "the request was forwarded and got no response: it may have taken effect"}
+	LoopDetected = &Problem{Slug: "loop-detected", Title: "Proxy loop detected", Status: http.StatusLoopDetected,
+		Detail: "the upstream sends requests back to this gateway: set the upstream to the service itself"}
+	Unauthenticated = &Problem{Slug: "unauthenticated", Title: "Not authenticated", Status: http.StatusUnauthorized,
+		Detail: "send a valid token as Authorization: Bearer"}
+	Forbidden = &Problem{Slug: "forbidden", Title: "Not allowed", Status: http.StatusForbidden,
+		Detail: "the caller may not do this"}
+	Conflict = &Problem{Slug: "conflict", Title: "Conflict with the cluster's current state", Status: http.StatusConflict}
+)
+
 // ProblemType is the prefix of every type, and ProblemMedia the media type of a problem.
 const (
 	ProblemType  = "urn:onced:"

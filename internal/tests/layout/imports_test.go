@@ -15,28 +15,29 @@ import (
 const module = "github.com/onced/onced/"
 
 // belowGateway is what every package in gateway/ may import from outside that directory.
-const belowGateway = " internal/loglimit wire cluster cluster/status fsm internal/cert internal/protocol internal/holder internal/httppool internal/configcheck internal/dnscache internal/input internal/link"
+const belowGateway = " internal/loglimit api/respond internal/httpserver internal/jsonbody cluster cluster/status fsm internal/cert internal/protocol internal/holder internal/httppool internal/configcheck internal/dnscache internal/input internal/link"
 
 // mayImport has a row for each layer, with the other layers that it may import. A package belongs to the
 // nearest directory that has a row: cluster/state belongs to cluster, and internal/durable is a layer of its own.
 // A row may also name one package of a layer. Every test may also import internal/tests.
 var mayImport = map[string]struct{ code, tests string }{
-	"cmd/onced": {code: "internal/loglimit cmd/onced/internal/ctl cmd/onced/internal/console api gateway gateway/config gateway/remote wire cluster cluster/status fsm internal/cert " +
+	"cmd/onced": {code: "internal/loglimit cmd/onced/internal/ctl cmd/onced/internal/console api gateway gateway/config gateway/remote api/respond internal/httpserver internal/jsonbody cluster cluster/status fsm internal/cert " +
 		"internal/configcheck internal/holder internal/input internal/link internal/logging internal/protocol internal/timers", tests: "gateway/identity internal/shed"},
-	"cmd/onced/internal/ctl": {code: "cmd/onced/internal/importer cmd/onced/internal/console api gateway wire cluster cluster/status internal/durable fsm internal/cert client " +
+	"cmd/onced/internal/ctl": {code: "cmd/onced/internal/importer cmd/onced/internal/console api gateway api/respond internal/httpserver internal/jsonbody cluster cluster/status internal/durable fsm internal/cert client " +
 		"internal/holder internal/input internal/protocol gateway/settlecheck"},
-	"cmd/onced/internal/importer": {code: "client wire internal/jsonbody internal/link internal/protocol", tests: "api cluster"},
+	"cmd/onced/internal/importer": {code: "client api/respond internal/httpserver internal/jsonbody internal/jsonbody internal/link internal/protocol", tests: "api cluster"},
 	"cmd/onced/internal/console":  {},
 
-	"api":              {code: "internal/loglimit wire cluster cluster/status fsm internal/cert internal/jsonbody internal/protocol internal/link internal/shed"},
-	"wire":             {code: "internal/loglimit cluster fsm internal/cert internal/protocol internal/link internal/shed internal/yield"},
-	"cluster":          {code: "internal/loglimit fsm internal/cert cluster/clock internal/durable cluster/rpc cluster/status internal/configcheck internal/dnscache internal/frames internal/jsonbody internal/shed"},
-	"cluster/clock":    {},
-	"internal/durable": {},
-	"cluster/rpc":      {code: "cluster/raftfix fsm internal/frames"},
-	"cluster/status":   {code: "fsm"},
-	"internal/cert":    {code: "internal/durable internal/input"},
-	"fsm":              {code: "internal/yield"},
+	"api":                 {code: "internal/loglimit api/respond internal/httpserver internal/jsonbody cluster cluster/status fsm internal/cert internal/jsonbody internal/protocol internal/link internal/shed"},
+	"api/respond":         {code: "cluster fsm internal/jsonbody internal/protocol internal/shed"},
+	"internal/httpserver": {code: "internal/cert internal/loglimit internal/protocol internal/shed internal/yield", tests: "internal/jsonbody"},
+	"cluster":             {code: "internal/loglimit fsm internal/cert cluster/clock internal/durable cluster/rpc cluster/status internal/configcheck internal/dnscache internal/frames internal/jsonbody internal/shed"},
+	"cluster/clock":       {},
+	"internal/durable":    {},
+	"cluster/rpc":         {code: "cluster/raftfix fsm internal/frames"},
+	"cluster/status":      {code: "fsm"},
+	"internal/cert":       {code: "internal/durable internal/input"},
+	"fsm":                 {code: "internal/yield"},
 
 	"gateway":          {code: "gateway/caller gateway/upstream gateway/identity gateway/config" + belowGateway, tests: "api internal/shed"},
 	"gateway/caller":   {code: "gateway/upstream gateway/identity gateway/config" + belowGateway},
@@ -45,27 +46,27 @@ var mayImport = map[string]struct{ code, tests string }{
 	"gateway/config":   {code: belowGateway},
 	"gateway/remote":   {code: belowGateway, tests: "api gateway"},
 
-	"client":   {code: "internal/protocol internal/holder internal/dnscache internal/input internal/link", tests: "api wire cluster"},
-	"clients":  {code: "client wire internal/protocol"},
+	"client":   {code: "internal/protocol internal/holder internal/dnscache internal/input internal/link", tests: "api api/respond internal/httpserver internal/jsonbody cluster"},
+	"clients":  {code: "client api/respond internal/httpserver internal/jsonbody internal/protocol"},
 	"examples": {code: "client", tests: "gateway/settlecheck"},
-	"tools":    {code: "api gateway gateway/config gateway/remote wire cluster cluster/status fsm internal/cert client internal/jsonbody internal/protocol internal/timers internal/tests"},
+	"tools":    {code: "api gateway gateway/config gateway/remote api/respond internal/httpserver internal/jsonbody cluster cluster/status fsm internal/cert client internal/jsonbody internal/protocol internal/timers internal/tests"},
 
 	"internal/configcheck": {},
 	"internal/holder":      {code: "internal/protocol"},
 	"internal/frames":      {},
 	"internal/dnscache":    {},
 	"internal/input":       {},
-	"internal/jsonbody":    {tests: "internal/protocol"},
+	"internal/jsonbody":    {code: "internal/yield", tests: "internal/protocol"},
 	"internal/link":        {code: "internal/frames internal/protocol"},
 	"internal/loglimit":    {},
 	"internal/logging":     {tests: "fsm"},
 	"internal/httppool":    {code: "internal/dnscache"},
 	"internal/protocol":    {},
-	"gateway/settlecheck":  {code: "wire fsm internal/holder internal/protocol"},
+	"gateway/settlecheck":  {code: "api/respond internal/httpserver internal/jsonbody fsm internal/holder internal/protocol"},
 	"internal/shed":        {},
 	"internal/timers":      {},
 	"internal/yield":       {},
-	"internal/tests":       {code: "api wire cluster cluster/status fsm internal/link", tests: "internal/cert client internal/protocol internal/shed internal/timers"}, // it starts nodes
+	"internal/tests":       {code: "api api/respond internal/httpserver internal/jsonbody cluster cluster/status fsm internal/link", tests: "internal/cert client internal/protocol internal/shed internal/timers"}, // it starts nodes
 }
 
 // layerOf returns the layer of a directory, or "." if it has none.

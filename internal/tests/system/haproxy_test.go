@@ -16,11 +16,11 @@ import (
 	"testing"
 	"time"
 
+	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/internal/tests/process"
-	"github.com/onced/onced/wire"
 )
 
 // haproxyConfig is the configuration for users. Tests set its addresses by the same variables.
@@ -182,7 +182,7 @@ func TestHAProxyTriesAnotherNodeWhereNoneListens(t *testing.T) {
 // HAProxy sends a request again after a node's 425, but not after that of the service.
 func TestHAProxyPassesOnA425OfTheService(t *testing.T) {
 	var requests atomic.Int64
-	server := httptest.NewServer(wire.WithFailover(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	server := httptest.NewServer(respond.WithFailover(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/early" {
 			requests.Add(1)
 			w.WriteHeader(http.StatusTooEarly)

@@ -9,15 +9,15 @@ import (
 	"testing"
 	"time"
 
+	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/shed"
 	"github.com/onced/onced/internal/tests/loopback"
-	"github.com/onced/onced/wire"
 )
 
 func TestNginxWritesItsOwnErrorsAsANodeDoes(t *testing.T) {
 	t.Parallel()
-	refusal := wire.ProblemOf(&shed.Refusal{RetryAfter: 7 * time.Second})
+	refusal := respond.ProblemOf(&shed.Refusal{RetryAfter: 7 * time.Second})
 	overloaded, down := startRefuser(t, refusal).addr, loopback.Refusing(t)
 	fields := func(body string) (all map[string]any) {
 		if err := json.Unmarshal([]byte(body), &all); err != nil {

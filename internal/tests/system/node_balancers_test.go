@@ -17,9 +17,9 @@ import (
 	"testing"
 	"time"
 
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/internal/tests/process"
-	"github.com/onced/onced/wire"
 )
 
 // nodeBalancer starts a load balancer for the API of three nodes, and returns the address for clients.
@@ -134,7 +134,7 @@ func TestNginxServesABackupThatWouldReportProgress(t *testing.T) {
 	t.Parallel()
 	installed(t, "nginx", "nginx-light")
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if r.URL.Path == "/v1/backup" && r.Header.Get(wire.ProgressHeader) == "true" {
+		if r.URL.Path == "/v1/backup" && r.Header.Get(protocol.ProgressHeader) == "true" {
 			w.WriteHeader(http.StatusProcessing)
 		}
 		_, _ = io.WriteString(w, "done")
@@ -153,7 +153,7 @@ func useConnectionAfterBackup(t *testing.T, addr string) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.Header.Set(wire.ProgressHeader, "true")
+		r.Header.Set(protocol.ProgressHeader, "true")
 		res, err := single.Do(r)
 		if err != nil {
 			t.Fatal(err)

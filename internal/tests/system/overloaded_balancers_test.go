@@ -11,10 +11,10 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/loopback"
-	"github.com/onced/onced/wire"
 )
 
 // refuser passes its health checks, and responds to all else with one problem, as a node or gateway writes it.
@@ -27,7 +27,7 @@ type refuser struct {
 func startRefuser(t *testing.T, p *protocol.Problem) *refuser {
 	t.Helper()
 	s := new(refuser)
-	server := httptest.NewServer(wire.WithFailover(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	server := httptest.NewServer(respond.WithFailover(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if strings.HasSuffix(r.URL.Path, "/readyz") || r.URL.Path == "/livez" {
 			return
 		}

@@ -15,10 +15,10 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/tools/chaos/history"
-	"github.com/onced/onced/wire"
 )
 
 var histories = flag.Int("histories", 500, "how many histories the state machine makes, each from its own seed")
@@ -247,7 +247,7 @@ func answerOf(kind history.Kind, o *fsm.Outcome) *history.Answer {
 	case fsm.Code_GRANTED, fsm.Code_CREATED:
 		a.Status = 201
 	default:
-		p := wire.ProblemOf(wire.ProblemOfOutcome(o))
+		p := respond.ProblemOf(respond.ProblemOfOutcome(o))
 		return &history.Answer{Status: p.Status, Problem: p.Slug}
 	}
 	if o.Record == nil || kind == history.Renew {

@@ -14,10 +14,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/protocol"
-	"github.com/onced/onced/wire"
 )
 
 // answer is what a client received.
@@ -172,7 +172,7 @@ func propose(ctx context.Context, node *cluster.Node, c *fsm.Command, w http.Res
 	case err != nil:
 		protocol.Unavailable.Write(w)
 	case outcome.Code != fsm.Code_OK:
-		wire.ProblemOf(wire.ProblemOfOutcome(outcome)).Write(w)
+		respond.ProblemOf(respond.ProblemOfOutcome(outcome)).Write(w)
 	default:
 		w.WriteHeader(http.StatusOK)
 	}

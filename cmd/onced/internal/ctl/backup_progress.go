@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/cluster"
-	"github.com/onced/onced/wire"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // progressEvery is the time between two lines of progress. A backup that takes less prints none.
@@ -42,7 +42,7 @@ func (p *progress) ofNode(ctx context.Context, alive func()) context.Context {
 	return httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{Got1xxResponse: func(status int, h textproto.MIMEHeader) error {
 		if status == http.StatusProcessing {
 			alive()
-			p.checked(h.Get(wire.ProgressHeader))
+			p.checked(h.Get(protocol.ProgressHeader))
 		}
 		return nil
 	}})

@@ -1,6 +1,6 @@
 // This file checks the JSON that clients send.
 
-package wire
+package jsonbody
 
 import (
 	"bytes"
@@ -32,4 +32,10 @@ func JSONMistake(err error) string {
 		return "is not valid JSON: it ends too early"
 	}
 	return fmt.Sprintf("is not valid JSON: %v (at byte %d)", at.Err, at.ByteOffset)
+}
+
+// AppendString appends s as a JSON string. Bytes that are not UTF-8 become U+FFFD.
+func AppendString[S ~string | ~[]byte](b []byte, s S) []byte {
+	b, _ = jsontext.AppendQuote(b, s) // the error only reports that bytes were replaced
+	return b
 }

@@ -1,7 +1,7 @@
 // This file turns the outcome of a command on a key into HTTP: a recorded response into the answer
 // to a retry, and everything else into a problem, such as 409 with Retry-After.
 
-package wire
+package respond
 
 import (
 	"encoding/hex"
@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/jsonbody"
 	"github.com/onced/onced/internal/protocol"
 )
 
@@ -32,7 +33,7 @@ func AnswerOf(o *fsm.Outcome) (*protocol.Answer, error) {
 	if a.Body, err = plainShared(response); err != nil {
 		return nil, fmt.Errorf("read recorded response: %w", err)
 	}
-	if a.Replayed && len(a.Body) > SmallBody { // the caller may keep the record, which would hold a copy of its own
+	if a.Replayed && len(a.Body) > jsonbody.SmallBody { // the caller may keep the record, which would hold a copy of its own
 		response.Body, response.Encoding = a.Body, fsm.BodyEncoding_IDENTITY
 	}
 	return a, nil
@@ -88,7 +89,7 @@ func ProblemOfOutcome(o *fsm.Outcome) error {
 	case fsm.Code_STALE_FENCE:
 		return protocol.StaleFence
 	case fsm.Code_NOT_FOUND:
-		return KeyUnknown
+		return protocol.KeyUnknown
 	case fsm.Code_TOO_LATE, fsm.Code_NOT_BOUND: // the command expired, or the cluster is still forming: it had no effect
 		return protocol.Unavailable
 	case fsm.Code_REFUSED:

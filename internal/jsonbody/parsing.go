@@ -1,4 +1,4 @@
-package wire
+package jsonbody
 
 import (
 	"context"
@@ -7,6 +7,10 @@ import (
 
 	"github.com/onced/onced/internal/yield"
 )
+
+// SmallBody is the size up to which a body needs no memory budget. The limit on requests in flight bounds
+// such bodies: 4,096 of them are 64 MiB.
+const SmallBody = 16 << 10
 
 // parseCost is how many bytes of memory it may take to parse one byte of a body: an object of 1 MB with
 // 75,000 fields takes some 25 MB while its fields are sorted.

@@ -1,8 +1,10 @@
 //go:build !linux
 
-package wire
+package httpserver
 
-import "net"
+import (
+	"net"
+)
 
 func stateOf(*net.TCPConn) tcpState { return tcpState{} }
 

@@ -1,6 +1,6 @@
 // This file limits what clients can take: how many requests at once, and how much time.
 
-package wire
+package httpserver
 
 import (
 	"errors"
@@ -23,12 +23,12 @@ type Limiter[K comparable] struct {
 	each map[K]int
 }
 
-// Take counts a request for k until done is called. At a limit, it returns CallerOverloaded.
+// Take counts a request for k until done is called. At a limit, it returns protocol.CallerOverloaded.
 func (l *Limiter[K]) Take(k K) (done func(), err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.Most > 0 && l.all >= l.Most || l.MostEach > 0 && l.each[k] >= l.MostEach {
-		return nil, CallerOverloaded
+		return nil, protocol.CallerOverloaded
 	}
 	if l.each == nil {
 		l.each = map[K]int{}

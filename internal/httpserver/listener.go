@@ -1,4 +1,6 @@
-package wire
+// Package httpserver has what the servers of the API and the gateway have in common: listeners, the limits
+// on connections and requests, and the access and audit logs.
+package httpserver
 
 import (
 	"crypto/tls"

@@ -1,6 +1,6 @@
 // This file has the logging that the API and the gateway share: the access log, the audit log, trace ids and panics.
 
-package wire
+package httpserver
 
 import (
 	"context"

@@ -1,4 +1,4 @@
-package wire
+package respond
 
 import (
 	"hash/maphash"
@@ -8,11 +8,8 @@ import (
 	"weak"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/jsonbody"
 )
-
-// SmallBody is the size up to which a body needs no memory budget. The limit on requests in flight bounds
-// such bodies: 4,096 of them are 64 MiB.
-const SmallBody = 16 << 10
 
 // Concurrent replays of one large response share its uncompressed body: 4,000 retries of 500 KB hold
 // 500 KB while their clients read, not 2 GB. The pointers are weak, so a body is freed with its last
@@ -50,7 +47,7 @@ func (id bodyID) find() []byte {
 
 // plainShared is r.Plain. Other requests may have the same bytes, so do not change them.
 func plainShared(r *fsm.Response) ([]byte, error) {
-	if r.GetSize() <= SmallBody {
+	if r.GetSize() <= jsonbody.SmallBody {
 		return r.Plain()
 	}
 	id := bodyID{string(r.Digest), maphash.Bytes(bodySeed, r.Body), r.Encoding}

@@ -1,4 +1,4 @@
-package wire
+package httpserver
 
 import (
 	"io"
@@ -11,13 +11,14 @@ import (
 	"time"
 
 	"github.com/onced/onced/internal/cert"
+	"github.com/onced/onced/internal/jsonbody"
 	"github.com/onced/onced/internal/tests/scheduler"
 )
 
 func TestLargeBodiesLetRequestsRun(t *testing.T) {
 	body := make([]byte, 8<<20)
 	for name, job := range map[string]func(){
-		"parsing": func() { NewParseBudget(1).Do(len(body), func() {}) },
+		"parsing": func() { jsonbody.NewParseBudget(1).Do(len(body), func() {}) },
 		"sending": func() { _, _ = WritePieces(httptest.NewRecorder(), body, time.Minute) },
 	} {
 		if passes := scheduler.Passes(job); passes < 16 {
