@@ -14,59 +14,62 @@ import (
 
 const module = "github.com/onced/onced/"
 
-// belowGateway is what every package in gateway/ may import from outside that directory.
-const belowGateway = " internal/loglimit api/respond internal/httpserver internal/jsonbody cluster cluster/status fsm internal/cert internal/protocol internal/holder internal/httppool internal/configcheck internal/dnscache internal/input internal/link"
+// belowGateway is what every package in gateway/ may import from outside that directory. Of api, that is only api/respond.
+const belowGateway = " api/respond cluster cluster/status fsm internal"
 
-// mayImport has a row for each layer, with the other layers that it may import. A package belongs to the
-// nearest directory that has a row: cluster/state belongs to cluster, and internal/durable is a layer of its own.
-// A row may also name one package of a layer. Every test may also import internal/tests.
+// mayImport has a row for each layer, with the other layers that it may import. Imports point one way:
+//
+//	cmd → gateway → api → cluster → fsm → internal
+//
+// A package belongs to the nearest directory that has a row: cluster/state belongs to cluster, and cluster/rpc is a
+// layer of its own. A row may also name one package of a layer. "internal" stands for all of its packages but
+// internal/tests, which every test may import.
 var mayImport = map[string]struct{ code, tests string }{
-	"cmd/onced": {code: "internal/loglimit cmd/onced/internal/ctl cmd/onced/internal/console api gateway gateway/config gateway/remote api/respond internal/httpserver internal/jsonbody cluster cluster/status fsm internal/cert " +
-		"internal/configcheck internal/holder internal/input internal/link internal/logging internal/protocol internal/timers", tests: "gateway/identity internal/shed"},
-	"cmd/onced/internal/ctl": {code: "cmd/onced/internal/importer cmd/onced/internal/console api gateway api/respond internal/httpserver internal/jsonbody cluster cluster/status internal/durable fsm internal/cert client " +
-		"internal/holder internal/input internal/protocol gateway/settlecheck"},
-	"cmd/onced/internal/importer": {code: "client api/respond internal/httpserver internal/jsonbody internal/jsonbody internal/link internal/protocol", tests: "api cluster"},
+	"cmd/onced":                   {code: "cmd/onced/internal/ctl cmd/onced/internal/console gateway gateway/config gateway/remote api api/respond cluster cluster/status fsm internal", tests: "gateway/identity"},
+	"cmd/onced/internal/ctl":      {code: "cmd/onced/internal/importer cmd/onced/internal/console gateway gateway/settlecheck api api/respond cluster cluster/status fsm client internal"},
+	"cmd/onced/internal/importer": {code: "client internal", tests: "api api/respond cluster"},
 	"cmd/onced/internal/console":  {},
 
-	"api":                 {code: "internal/loglimit api/respond internal/httpserver internal/jsonbody cluster cluster/status fsm internal/cert internal/jsonbody internal/protocol internal/link internal/shed"},
-	"api/respond":         {code: "cluster fsm internal/jsonbody internal/protocol internal/shed"},
-	"internal/httpserver": {code: "internal/cert internal/loglimit internal/protocol internal/shed internal/yield", tests: "internal/jsonbody"},
-	"cluster":             {code: "internal/loglimit fsm internal/cert cluster/clock internal/durable cluster/rpc cluster/status internal/configcheck internal/dnscache internal/frames internal/jsonbody internal/shed"},
-	"cluster/clock":       {},
-	"internal/durable":    {},
-	"cluster/rpc":         {code: "cluster/raftfix fsm internal/frames"},
-	"cluster/status":      {code: "fsm"},
-	"internal/cert":       {code: "internal/durable internal/input"},
-	"fsm":                 {code: "internal/yield"},
+	"gateway":             {code: "gateway/caller gateway/upstream gateway/identity gateway/config" + belowGateway, tests: "api"},
+	"gateway/caller":      {code: "gateway/upstream gateway/identity gateway/config" + belowGateway},
+	"gateway/upstream":    {code: "gateway/config" + belowGateway},
+	"gateway/identity":    {code: "gateway/config fsm internal"},
+	"gateway/config":      {code: "fsm internal"},
+	"gateway/remote":      {code: belowGateway, tests: "api gateway"},
+	"gateway/settlecheck": {code: "fsm internal"},
 
-	"gateway":          {code: "gateway/caller gateway/upstream gateway/identity gateway/config" + belowGateway, tests: "api internal/shed"},
-	"gateway/caller":   {code: "gateway/upstream gateway/identity gateway/config" + belowGateway},
-	"gateway/upstream": {code: "gateway/config" + belowGateway},
-	"gateway/identity": {code: "gateway/config internal/jsonbody" + belowGateway},
-	"gateway/config":   {code: belowGateway},
-	"gateway/remote":   {code: belowGateway, tests: "api gateway"},
+	"api":            {code: "api/respond cluster cluster/status fsm internal"},
+	"api/respond":    {code: "cluster fsm internal"},
+	"cluster":        {code: "cluster/clock cluster/rpc cluster/status fsm internal"},
+	"cluster/clock":  {},
+	"cluster/rpc":    {code: "cluster/raftfix fsm internal/frames"},
+	"cluster/status": {code: "fsm"},
+	"fsm":            {code: "internal/yield"},
 
-	"client":   {code: "internal/protocol internal/holder internal/dnscache internal/input internal/link", tests: "api api/respond internal/httpserver internal/jsonbody cluster"},
-	"clients":  {code: "client api/respond internal/httpserver internal/jsonbody internal/protocol"},
+	// Users' programs link all that client imports.
+	"client":   {code: "internal/dnscache internal/holder internal/input internal/link internal/protocol", tests: "api api/respond cluster internal"},
+	"clients":  {code: "client internal"},
 	"examples": {code: "client", tests: "gateway/settlecheck"},
-	"tools":    {code: "api gateway gateway/config gateway/remote api/respond internal/httpserver internal/jsonbody cluster cluster/status fsm internal/cert client internal/jsonbody internal/protocol internal/timers internal/tests"},
+	"tools":    {code: "gateway gateway/config gateway/remote api api/respond cluster cluster/status fsm client internal internal/tests"},
 
+	"internal/cert":        {code: "internal/durable internal/input"},
 	"internal/configcheck": {},
-	"internal/holder":      {code: "internal/protocol"},
-	"internal/frames":      {},
 	"internal/dnscache":    {},
+	"internal/durable":     {},
+	"internal/frames":      {},
+	"internal/holder":      {code: "internal/protocol"},
+	"internal/httppool":    {code: "internal/dnscache"},
+	"internal/httpserver":  {code: "internal/cert internal/loglimit internal/protocol internal/shed internal/yield", tests: "internal/jsonbody"},
 	"internal/input":       {},
 	"internal/jsonbody":    {code: "internal/yield", tests: "internal/protocol"},
 	"internal/link":        {code: "internal/frames internal/protocol"},
-	"internal/loglimit":    {},
 	"internal/logging":     {tests: "fsm"},
-	"internal/httppool":    {code: "internal/dnscache"},
+	"internal/loglimit":    {},
 	"internal/protocol":    {},
-	"gateway/settlecheck":  {code: "api/respond internal/httpserver internal/jsonbody fsm internal/holder internal/protocol"},
 	"internal/shed":        {},
 	"internal/timers":      {},
 	"internal/yield":       {},
-	"internal/tests":       {code: "api api/respond internal/httpserver internal/jsonbody cluster cluster/status fsm internal/link", tests: "internal/cert client internal/protocol internal/shed internal/timers"}, // it starts nodes
+	"internal/tests":       {code: "api api/respond cluster cluster/status fsm internal", tests: "client"}, // it starts nodes
 }
 
 // layerOf returns the layer of a directory, or "." if it has none.
@@ -91,8 +94,44 @@ func TestImportsGoOneWay(t *testing.T) {
 			allowed += " internal/tests " + mayImport[from].tests
 		}
 		for _, spec := range file.Imports {
-			if to, ours := strings.CutPrefix(pathOf(spec), module); ours && !lists(allowed, layerOf(to)) && !lists(allowed, to) {
+			if to, ours := strings.CutPrefix(pathOf(spec), module); ours && !allows(allowed, to) {
 				t.Errorf("%s imports %s, which the layer %s may not", name, to, from)
+			} else if to == "cluster" && strings.HasPrefix(path.Dir(name), "cluster/") {
+				t.Errorf("%s imports cluster, which none of its subpackages may", name)
+			}
+		}
+	}
+}
+
+// allows reports whether a row of mayImport admits a package.
+func allows(row, dir string) bool {
+	layer := layerOf(dir)
+	return lists(row, dir) || lists(row, layer) || lists(row, "internal") && path.Dir(layer) == "internal" && layer != "internal/tests"
+}
+
+// A name that matches nothing allows or forbids nothing, so a move would switch its rule off unnoticed.
+func TestImportsAndPurityNamePackagesThatExist(t *testing.T) {
+	dirs, imported := map[string]bool{}, map[string]bool{}
+	for name, file := range sources(t, ".", parser.ImportsOnly) {
+		for dir := path.Dir(name); dir != "."; dir = path.Dir(dir) {
+			dirs[dir] = true
+		}
+		for _, spec := range file.Imports {
+			imported[strings.TrimPrefix(pathOf(spec), module)] = true
+		}
+	}
+	for layer, row := range mayImport {
+		for name := range strings.FieldsSeq(layer + " " + row.code + " " + row.tests) {
+			if !dirs[name] {
+				t.Errorf("the row %s of mayImport names %s, which has no package", layer, name)
+			}
+		}
+	}
+	for dir, forbidden := range mustNotUse {
+		for name := range strings.FieldsSeq(forbidden) {
+			// math/rand is the one package that is forbidden although nothing imports it.
+			if isSelector := strings.Contains(path.Base(name), "."); !isSelector && !imported[name] && name != "math/rand" {
+				t.Errorf("the row %s of mustNotUse names %s, which is no package", dir, name)
 			}
 		}
 	}
