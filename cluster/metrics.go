@@ -26,7 +26,7 @@ type metrics struct {
 	localReplays     prometheus.Counter
 	leaderChanges    prometheus.Counter
 	expired          prometheus.Counter
-	samePurchases    *prometheus.CounterVec // purchases sent again under another key (same.go)
+	samePurchases    *prometheus.CounterVec // purchases sent again under another key (begin.go)
 
 	snapshotSeconds prometheus.Histogram
 	snapshotBytes   prometheus.Counter

@@ -33,7 +33,7 @@ type proposal struct {
 // 200 ms, a renewal would wait 2 s behind the new keys of an overload, and 12 s behind 60 results of 600 kB.
 //
 // A RELEASE or a READ shares the lane of claims: if it passed a copy of a claim, that copy would take the key again,
-// unseen (abandon.go). A claim that a RENEW or a COMPLETE has passed finds the key held, or gets a replay.
+// unseen (commit.go). A claim that a RENEW or a COMPLETE has passed finds the key held, or gets a replay.
 const (
 	resultLane = iota // large completions
 	holderLane        // renewals and small completions
@@ -91,7 +91,7 @@ func (q *queue) remove(chosen func(lane int, pr proposal) bool) (removed []propo
 //	40 results of 60 kB wait   8 of them, and 8 claims
 //	the last 8 wait            16 claims, then 32, and so on, until results wait again
 //
-// The other claims wait, so their nodes refuse new keys before anything has run (admit.go).
+// The other claims wait, so their nodes refuse new keys before anything has run (begin.go).
 func (q *queue) removeBatch() []proposal {
 	if q.length == 0 {
 		return nil

@@ -6,6 +6,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -16,145 +17,9 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
-// A command takes this way, from the node that gets it to its outcome:
-//
-//	Begin      answers a retry from this node's own state, and waits for a key that is in flight
-//	           A new key then waits in line (admit.go)
-//	Propose    is the entry for all other commands
-//	commit     finds the leader, and repeats the command until its outcome is certain
-//	send       gives it to the proposer of this node, or to that of the leader (package rpc, serve.go)
-//	proposer   packs commands into one log entry, which every node applies (package fsm)
-//
-// fsm/fsm.proto explains the fields of commands and outcomes, and fsm/level.go the feature levels.
-
 // MaxCommand is the length of the longest encoded command, in bytes. It is 64 KiB less than a
 // frame, because an outcome with the same response and more fields must fit into a frame too.
 const MaxCommand = rpc.MaxFrame - 64<<10
-
-// Begin runs a CLAIM, a CREATE or a CANCEL. Most retries are answered from this node's own state
-// (local.go), everything else goes through the log.
-//
-// If another request has claimed the key, Begin waits for the end of that claim, up to wait. Then
-// it begins again under a new request id, so a waiting request may become the one that runs.
-//
-// ErrFull: the key is new, and there is no room for it.
-//
-// *shed.Refusal: the key is new, and this node is overloaded. Nothing was stored.
-//
-// ErrUnavailable after a CLAIM: the caller must not run the request. If its claim is granted after
-// all, the grant is released in the background (abandon.go).
-func (n *Node) Begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*fsm.Outcome, error) {
-	if err := n.checkIntact(); err != nil {
-		return nil, err
-	}
-	ctx, stop := n.committer.untilCutOff(ctx)
-	defer stop()
-	n.duplicates.dropEmpty(c)
-	o, err := n.begin(ctx, c, wait)
-	if c.Same != nil && err == nil {
-		n.duplicates.note(c, o)
-	}
-	return o, err
-}
-
-// Replay answers a retry from this node's own state, or returns nil. Begin does that too. Call
-// Replay first only to skip work that a replay does not need, such as making the response of a CREATE.
-func (n *Node) Replay(c *fsm.Command) *fsm.Outcome {
-	if n.ready.checkRemoved() != nil {
-		return nil
-	}
-	n.duplicates.dropEmpty(c)
-	o, _ := n.local.answer(c) // nil after an error, which Begin reports
-	return n.met.count(o)
-}
-
-func (n *Node) begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*fsm.Outcome, error) {
-	// If c may wait, it subscribes to its key before the first commit, so that it misses no change.
-	var timeout <-chan time.Time
-	var changed <-chan struct{}
-	for ; ; c.RequestId = nil { // each try is a new request
-		if err := n.ready.checkRemoved(); err != nil {
-			return nil, err
-		}
-		o, known, err := n.local.find(c)
-		if o != nil || err != nil {
-			return n.met.count(o), err
-		}
-		if err := n.checkRoom(ctx, c); err != nil {
-			return nil, err
-		}
-		if wait > 0 && changed == nil {
-			var stopWaiting func()
-			timeout = time.After(wait)
-			changed, stopWaiting = n.waiters.wait(c.Places()...) // the key, in each namespace that may have its record
-			defer stopWaiting()
-		}
-		r, err := n.commitBegin(ctx, c, known)
-		if err != nil {
-			n.committer.abandon(c, err)
-			return nil, err
-		}
-		if r.Outcome.Code == fsm.Code_REPLAY && r.Outcome.Record.Response == nil { // too large for an outcome
-			if o, err := n.replay(ctx, c, r); o != nil || err != nil {
-				return n.met.count(o), err
-			}
-			continue // the record is gone
-		}
-		if r.Outcome.Code != fsm.Code_IN_FLIGHT || wait <= 0 {
-			return n.met.count(r.Outcome), nil
-		}
-		select {
-		case <-changed:
-			continue
-		case <-timeout:
-		case <-n.draining.Done():
-		case <-ctx.Done():
-			return nil, ctx.Err()
-		}
-		o = r.Outcome // still IN_FLIGHT. The current time tells the client how long the claim still lasts
-		return &fsm.Outcome{Code: o.Code, Record: o.Record, Time: max(o.Time, n.Now()), Former: o.Former}, nil
-	}
-}
-
-// replay reads the response of r from this node's own state, as it is too large for an outcome.
-// It returns nil if the record has expired or was forgotten since. Then c must begin again.
-func (n *Node) replay(ctx context.Context, c *fsm.Command, r rpc.Result) (*fsm.Outcome, error) {
-	ctx, cancel := context.WithTimeout(ctx, n.cfg.RequestTimeout)
-	defer cancel()
-	if err := n.waiters.awaitEntry(ctx, r.Index); err != nil {
-		return nil, &unavailable{lag: ErrBehind}
-	}
-	place := c.Place(r.Outcome)
-	rec, err := n.Lookup(place.Namespace, place.Key)
-	if err != nil {
-		return nil, fmt.Errorf("look up response: %w", err)
-	}
-	if rec == nil || rec.Fence != r.Outcome.Record.GetFence() {
-		return nil, nil
-	}
-	return &fsm.Outcome{Code: fsm.Code_REPLAY, Record: rec, Time: r.Outcome.Time, Former: r.Outcome.Former}, nil
-}
-
-// checkRoom returns ErrFull if the store is full and c needs a new key. Keys that have a record
-// keep working.
-func (n *Node) checkRoom(ctx context.Context, c *fsm.Command) error {
-	if !n.quota.full.Load() {
-		return nil
-	}
-	if err := n.ReadBarrier(ctx); err != nil { // the record may be in an entry that is not applied here yet
-		return err
-	}
-	for _, place := range c.Places() { // usually one; its record may have an older namespace
-		rec, err := n.Lookup(place.Namespace, place.Key)
-		if err != nil {
-			return fmt.Errorf("look up key: %w", err)
-		}
-		if rec != nil {
-			return nil
-		}
-	}
-	return ErrFull
-}
 
 // Propose commits a command and returns its outcome. It sets c.NotAfter and c.Term, and c.RequestId
 // if that is empty.
@@ -162,7 +27,7 @@ func (n *Node) checkRoom(ctx context.Context, c *fsm.Command) error {
 // ErrUnavailable: the command may have been applied. The request has timed out, ctx has ended, or
 // the outcome may be wrong (maybeSettledBefore).
 //
-// The RELEASE of an undelivered grant then goes on in the background (abandon.go).
+// The RELEASE of an undelivered grant then goes on in the background.
 //
 // After a command that forgets or erases, Propose waits until no reachable node replays the response. If
 // another node still may, one that erases returns ErrConflict.
@@ -398,4 +263,136 @@ func (cm *committer) awaitAllApplied(ctx context.Context) (behind []string, _ er
 		}
 	}
 	return behind, nil
+}
+
+// abandon cleans up after Node.Begin has failed with cause. The client will not run its request, but
+// the claim c may have been granted, and would hold the key for nothing. So abandon releases that
+// grant in the background.
+//
+// Meanwhile the client may repeat its claim at another node, with the same attempt id. It then gets
+// the same grant and runs, so the grant must stay. The order in the log decides this race:
+//
+//	c, repeat, RELEASE   the repeat marks the grant as received (Answered), so our RELEASE is refused
+//	c, RELEASE, repeat   the key is free, and the repeat gets a new grant
+//	repeat, c            the record has the request id that the other node made up, so we leave it alone
+func (cm *committer) abandon(c *fsm.Command, cause error) {
+	failure, ok := errors.AsType[*unavailable](cause)
+	if c.Kind != fsm.Kind_CLAIM || !ok || !failure.maybeApplied {
+		return
+	}
+	requestID, places := c.RequestId, c.Places() // the record may also be in c.FormerNamespace
+	cm.spawn(func() {
+		for tries := 0; cm.context.Err() == nil; tries++ {
+			places = slices.DeleteFunc(places, func(place fsm.Key) bool { return cm.releaseUnused(requestID, place) })
+			if len(places) == 0 {
+				return
+			}
+			_ = cm.backOff(cm.context, tries, nil)
+		}
+	})
+}
+
+// releaseUnused tries once to release the grant of a request, even if its lease has expired. It returns
+// true once there is nothing left to release. A local read could miss a claim that is still on its way.
+// So it sends a READ through the log, which comes after every copy of the claim that takes effect.
+func (cm *committer) releaseUnused(requestID []byte, place fsm.Key) bool {
+	r, err := cm.commit(cm.context, &fsm.Command{Kind: fsm.Kind_READ, Namespace: place.Namespace, Key: place.Key})
+	if err != nil {
+		return false
+	}
+	rec := r.Outcome.Record
+	ours := r.Outcome.Code == fsm.Code_OK && string(rec.GetRequestId()) == string(requestID)
+	used := rec.GetState() == fsm.State_COMPLETED || rec.GetAnswered() || rec.GetFailed() // a client has received the grant
+	if !ours || used {
+		return true
+	}
+	_ = cm.releaseUndelivered(place, rec.Fence)
+	return false // the next try sees whether it was released
+}
+
+// keepReleasing repeats the release of a grant whose client has disconnected, until the log has answered it. No client
+// would repeat it, so an outage that outlasts one try would block a key although nothing has run.
+func (cm *committer) keepReleasing(place fsm.Key, fence uint64) {
+	cm.spawn(func() {
+		for tries := 0; cm.backOff(cm.context, tries, nil) == nil; tries++ {
+			if cm.releaseUndelivered(place, fence) == nil {
+				return
+			}
+		}
+	})
+}
+
+// releaseUndelivered is safe at any time: the state machine keeps a grant that a client has received.
+func (cm *committer) releaseUndelivered(place fsm.Key, fence uint64) error {
+	_, err := cm.commit(cm.context, &fsm.Command{Kind: fsm.Kind_RELEASE, Namespace: place.Namespace, Key: place.Key, Fence: fence, Unanswered: true})
+	return err
+}
+
+// A node that is cut off from its peers still answers its callers, but commits nothing. It cannot
+// know whether the others have a majority, so a command normally waits there for 10 s. A caller
+// that knows other nodes says so (Failover), and then gets its error after 1 s:
+//
+//	0.0 s   n1 loses its links to n2 and n3, and takes a claim
+//	0.4 s   n2 and n3 have a leader
+//	0.5 s   n1 has heard no leader for too long: it is cut off
+//	1.0 s   n1 gives up, and the caller sends the claim to n2, with the same attempt id
+//
+// Without a majority anywhere, the caller spends 1 s at each node in turn, until it times out. A
+// node whose commits are only slow is not cut off, and keeps the command.
+//
+// The claim at n1 may have been applied before the links were lost. The attempt id then gets the caller
+// the same grant from n2. Once n1 is connected again, it releases its claim only if nobody got that
+// grant: abandon explains why that is safe.
+//
+// A retry with another attempt id does not get that grant. It finds the key in flight, until n1 is back
+// or the lease ends. That happens if a proxy repeats a request at the gateway of another node.
+
+// failoverAfter is how long a command waits at least before the node sends its caller elsewhere.
+// Most elections are over by then.
+const failoverAfter = time.Second
+
+// Failover tracks one request of a caller that can ask another node. The zero value is ready for use.
+type Failover struct{ gaveUp atomic.Bool }
+
+type failoverKey struct{}
+
+// Context returns a context for the calls of the request. With it, Begin, Propose and Barrier fail
+// after 1 s if the node is cut off.
+func (f *Failover) Context(ctx context.Context) context.Context {
+	return context.WithValue(ctx, failoverKey{}, f)
+}
+
+// WithoutFailover returns a context whose calls wait at this node for their full time. It is for a
+// request that has its grant: no other node can take that over.
+func WithoutFailover(ctx context.Context) context.Context {
+	return context.WithValue(ctx, failoverKey{}, nil)
+}
+
+// GaveUp reports whether a call has ended early because the node is cut off.
+func (f *Failover) GaveUp() bool { return f.gaveUp.Load() }
+
+// sendElsewhere tells a caller that knows other nodes to ask one of them.
+func sendElsewhere(ctx context.Context) {
+	if f, ok := ctx.Value(failoverKey{}).(*Failover); ok {
+		f.gaveUp.Store(true)
+	}
+}
+
+// untilCutOff returns a context that ends when the caller should ask another node. For a caller
+// that knows no other, it returns ctx.
+func (cm *committer) untilCutOff(ctx context.Context) (_ context.Context, stop func()) {
+	f, ok := ctx.Value(failoverKey{}).(*Failover)
+	if !ok {
+		return ctx, func() {}
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	watch := time.AfterFunc(failoverAfter, func() {
+		for range every(ctx, pingInterval) {
+			if cm.cutOff() {
+				f.gaveUp.Store(true)
+				cancel()
+			}
+		}
+	})
+	return ctx, func() { watch.Stop(); cancel() }
 }
