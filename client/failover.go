@@ -2,6 +2,9 @@ package client
 
 import (
 	"cmp"
+	"context"
+	"errors"
+	"net/http"
 	"slices"
 	"sync"
 	"time"
@@ -62,9 +65,9 @@ const (
 	sent           event = iota // the call's own request is about to leave
 	answered                    // with any status
 	partitioned                 // the response says that the node cannot reach its peers
-	refused                     // a quick failure without a response, or the node is not ready (restart.go)
-	silent                      // any other failure without a response, such as a hang (hang.go)
-	missedDeadline              // the caller's deadline came first (deadline.go)
+	refused                     // a quick failure without a response, or the node is not ready
+	silent                      // any other failure without a response, such as a hang
+	missedDeadline              // the caller's deadline came first
 )
 
 // turn is one try at a node.
@@ -241,4 +244,158 @@ func (ch *chooser) standsOut(n *node, now time.Time) bool {
 		each.misses = 0
 	}
 	return false
+}
+
+// The code below says when a node is to blame for a call that has run out of time.
+
+// fairChance is the least time that a node must have had, to count as late. A working node may need that long.
+const fairChance = 40 * time.Millisecond
+
+// nodeMissedDeadline reports whether the node is to blame for a try that ended with the caller's ctx. It is not
+// if the caller has cancelled, or has asked it to wait for another attempt.
+func nodeMissedDeadline(ctx context.Context, q *request, took time.Duration) bool {
+	return ctx.Err() == context.DeadlineExceeded && q.wait == 0 && took >= fairChance
+}
+
+// The code below tells a node that hangs from one that is slow. A short timeout cannot do that: on a slow
+// cluster it would send every request twice.
+//
+// A call may take long, but a running node responds to GET /livez at once. So a node hangs if another
+// node, which is probed later, responds sooner:
+//
+//	  0 ms   a call goes to n1
+//	200 ms   nothing has come from n1: probe it
+//	600 ms   still nothing: probe n2 and n3
+//	601 ms   n2 responds, so n1 hangs, and all its calls fail over
+//
+// If the network or this process is slow, all probes are slow alike. Then n1 responds first, and
+// keeps its calls.
+
+const (
+	probeAfter   = 200 * time.Millisecond // of silence
+	headStart    = 400 * time.Millisecond // of the silent node's probe
+	probeTimeout = 2 * time.Second        // for all probes of one check
+)
+
+var errHangs = errors.New("it hangs: other nodes respond to /livez, and it does not")
+
+// watch calls giveUp if n hangs before ctx ends.
+func (c *Client) watch(ctx context.Context, n *node, giveUp context.CancelCauseFunc) {
+	for !c.hangs(n) {
+		if !holder.Sleep(ctx, probeAfter/2) {
+			return
+		}
+	}
+	giveUp(errHangs)
+}
+
+// hangs reports whether n hangs. All calls at n share one check, so a node that is only slow gets at
+// most five probes a second.
+func (c *Client) hangs(n *node) bool {
+	n.checking <- struct{}{}
+	defer func() { <-n.checking }()
+	if n.heardSince(time.Now().Add(-probeAfter)) {
+		return false
+	}
+	if time.Since(n.checkedAt) >= probeAfter {
+		n.hung = c.check(n)
+		n.checkedAt = time.Now()
+	}
+	return n.hung
+}
+
+// check probes n, and after headStart the other nodes. It reports whether one of those responded first.
+func (c *Client) check(n *node) bool {
+	began := time.Now()
+	ctx, cancel := context.WithTimeout(context.Background(), probeTimeout)
+	defer cancel()
+	go func() {
+		c.probe(ctx, n) // a refused connection ends the check too: a node that shuts down finishes its calls
+		cancel()
+	}()
+	if !holder.Sleep(ctx, headStart) {
+		return false
+	}
+	responded := make(chan struct{}, len(c.nodes))
+	for _, other := range c.nodes {
+		go func() {
+			if other != n && c.probe(ctx, other) {
+				responded <- struct{}{}
+			}
+		}()
+	}
+	select {
+	case <-responded:
+		return !n.heardSince(began) // a node that has responded to some call is only busy
+	case <-ctx.Done():
+		return false
+	}
+}
+
+// probe reports whether n responds, with any status.
+func (c *Client) probe(ctx context.Context, n *node) bool {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, n.base+"/livez", http.NoBody)
+	if err != nil {
+		return false
+	}
+	resp, err := n.http.Do(req)
+	if err != nil {
+		return false
+	}
+	defer resp.Body.Close()
+	n.heard()
+	_, _ = c.read(resp) // so that the connection can be reused
+	return true
+}
+
+func (n *node) heard() { n.heardAt.Store(new(time.Now())) }
+
+func (n *node) heardSince(t time.Time) bool {
+	at := n.heardAt.Load()
+	return at != nil && at.After(t)
+}
+
+// The code below lets calls return to a restarted node soon. A try at a closed port costs almost nothing, so
+// the node's back-off does not grow. The call that tests such a node first asks for /readyz:
+//
+//	  0 s   the connection is refused or broken: the node is down
+//	180 s   503: it has started, and is loading its keys or catching up, so the call goes elsewhere
+//	185 s   200: the call is sent, and its answer ends the outage
+//
+// The call alone would not tell. Such a node passes a create on to the leader at once, but lets reads wait.
+//
+// The check is a part of the call, so a user's transport gets the caller's context, and no goroutine is left over.
+
+// A node is down if its failure is cheap enough to repeat after each avoidFor. The call that repeats it may wait
+// twice, for /readyz and for its own request, and then needs time for another node. So the failure must take less
+// than quickFailure, and leave time for spareTries more like it. With a deadline of 150 ms, the limit is 30 ms.
+const quickFailure, spareTries = 100 * time.Millisecond, 4
+
+// refusedOrSilent returns the event of a try without an answer. ctx is that of the try.
+func refusedOrSilent(ctx context.Context, failed *Error, took time.Duration) event {
+	deadline, _ := ctx.Deadline()
+	if ctx.Err() == nil && !errors.Is(failed, context.DeadlineExceeded) && took < min(quickFailure, time.Until(deadline)/spareTries) {
+		return refused
+	}
+	return silent
+}
+
+// checkReady returns an error only if n takes no connection, or itself says that it is not ready. A proxy may hide or drop /readyz.
+func (c *Client) checkReady(ctx context.Context, n *node) *Error {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, n.base+"/readyz", http.NoBody) // a user's transport may read the body
+	if err != nil {
+		return nil
+	}
+	resp, err := n.http.Do(req)
+	if err != nil {
+		if failed := transportError(ctx, err); !failed.Ambiguous { // the call's own dial would fail too
+			return failed
+		}
+		return nil
+	}
+	defer resp.Body.Close()
+	if _, said := c.read(resp); said != nil && said.fromOnced && said.Status == http.StatusServiceUnavailable {
+		return unanswered("a node is not ready", errors.New(said.Detail), hadNoEffect)
+	}
+	return nil
 }
