@@ -158,6 +158,8 @@ func sentOperation(c *history.Call) *operation {
 func answeredOperation(c *history.Call) *operation {
 	op := sentOperation(c)
 	switch a := c.Answer; {
+	case c.Kind == history.Create && c.Is(erased): // it may have created the resource, and its node has repeated the command after the erase
+		op.end = c.End
 	case !c.Ambiguous():
 		op.end, op.result = c.End, resultOf(c)
 		op.answerFence, op.attempt, op.digest, op.state, op.repeated = a.Fence, a.Attempt, a.Digest, a.State, a.Repeated

@@ -37,6 +37,17 @@ func (s *story) duplicate(begin, end int) {
 	s.sameValue(begin, end).Answer = &history.Answer{Status: 409, Problem: "duplicate-resource", Digest: "e", Resource: "r-d"}
 }
 
+// A node repeats a command until it learns the outcome. Meanwhile a retry at another node can get the resource, and erase it.
+func TestTheCreateThatMadeAResourceCanFindItErased(t *testing.T) {
+	for begin, rule := range map[int]string{0: "", 35: ruleLinearizable} {
+		s := newStory()
+		s.create(20, 30, "d", true)
+		s.remove(40, 50, 204).Erase = true
+		s.refused(history.Create, begin, 60, erased)
+		s.expect(t, rule)
+	}
+}
+
 // In each story, key k has created the resource r-d with the unique value u, from 0 to 10 ms.
 func TestDeletes(t *testing.T) {
 	for _, test := range []struct {
