@@ -310,7 +310,7 @@ func TestNoErrorTellsWhatIsStored(t *testing.T) {
 func TestARecordWhoseBodyWasNotKeptIsGone(t *testing.T) {
 	response := fsm.NewResponse(201, nil, []byte("x"))
 	response.Body, response.BodyDropped = nil, true
-	kept, err := respond.AnswerOf(&fsm.Outcome{Code: fsm.Code_REPLAY, Record: &fsm.Record{Response: response}})
+	kept, err := respond.ResponseOf(&fsm.Outcome{Code: fsm.Code_REPLAY, Record: &fsm.Record{Response: response}})
 	if err == nil {
 		err = kept.Send(httptest.NewRecorder(), httptest.NewRequest("POST", "/create", nil), "k", protocol.Pages{})
 	}

@@ -70,7 +70,7 @@ func (s *server) checkNewField(name string, force bool, fields int) error {
 	return wrongValue("field", name, why+`. If your data really has this name, add it with --force, or "force":true`)
 }
 
-// newFieldMistake is jsonbody.UniqueMistake for a single name. Unlike those of --unique, it was not split at commas, nor trimmed.
+// newFieldMistake is jsonbody.WhyBadUniqueField for a single name. Unlike those of --unique, it was not split at commas, nor trimmed.
 func newFieldMistake(name string) string {
 	switch {
 	case jsonbody.IsSeveralNames(name):
@@ -78,7 +78,7 @@ func newFieldMistake(name string) string {
 	case strings.TrimSpace(name) != name:
 		return "the name begins or ends with a space: leave that out"
 	}
-	return jsonbody.UniqueMistake(name)
+	return jsonbody.WhyBadUniqueField(name)
 }
 
 // removeUnique serves DELETE /v1/unique/{field}. The field is no longer enforced, and its entries go in the background.

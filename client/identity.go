@@ -214,7 +214,7 @@ func (t *task) formerRecord(ctx context.Context) (*Record, error) {
 }
 
 // replayFormer returns what a claim of t.formerKey would get, or nil and nil if the request may run.
-func (t *task) replayFormer(ctx context.Context) (*protocol.Answer, error) {
+func (t *task) replayFormer(ctx context.Context) (*protocol.Response, error) {
 	record, err := t.formerRecord(ctx)
 	switch {
 	case record == nil:

@@ -223,9 +223,9 @@ func notKept(status int) *Response {
 // answer returns the recorded answer. A response that could not be kept may be recorded as the
 // problem response-not-kept: by notKept with status 500, and by clients up to release 0.3.0 with 410.
 // answer turns such a problem back into the original status, with a dropped body.
-func (r *ClaimResult) answer() *protocol.Answer {
+func (r *ClaimResult) answer() *protocol.Response {
 	response := r.Record.Response
-	a := &protocol.Answer{Status: response.Status, Header: response.Header, Body: response.Body, Dropped: response.BodyDropped, Digest: response.Digest, Left: r.Remaining, Replayed: r.replayed}
+	a := &protocol.Response{Status: response.Status, Header: response.Header, Body: response.Body, Dropped: response.BodyDropped, Digest: response.Digest, Left: r.Remaining, Replayed: r.replayed}
 	mayBeNotKept := (a.Status == http.StatusGone || a.Status == http.StatusInternalServerError) && a.Header.Get("Content-Type") == protocol.ProblemMedia
 	var body problemBody
 	if mayBeNotKept && json.Unmarshal(a.Body, &body) == nil && body.Code() == ErrResponseNotKept {
@@ -235,6 +235,6 @@ func (r *ClaimResult) answer() *protocol.Answer {
 }
 
 // replayOf returns the recorded answer of a completed or cancelled record that Get has returned.
-func (c *Client) replayOf(record *Record) *protocol.Answer {
+func (c *Client) replayOf(record *Record) *protocol.Response {
 	return (&ClaimResult{Record: record, Remaining: record.ExpiresAt.Sub(c.now()), replayed: true}).answer()
 }

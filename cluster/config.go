@@ -20,7 +20,7 @@ type Peer = peer.Peer
 
 // Config is what a node is started with. Most fields that are zero take their default. Package main
 // makes flags, variables, settings of the YAML file and docs/reference.md from the fields with a
-// help text. Mistakes returns what is wrong.
+// help text. ConfigErrors returns what is wrong.
 type Config struct {
 	NodeID   string `group:"Node:" name:"node-id" default:"n1" help:"Unique ID of this node within its cluster."`
 	DataDir  string `group:"Node:" default:"./onced-data" type:"path" help:"Directory in which the node stores its data. It is created if it does not exist."`
@@ -98,9 +98,9 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// Mistakes returns everything that is wrong with c. Each m.Add has a condition, the flags that are to
+// ConfigErrors returns everything that is wrong with c. Each m.Add has a condition, the flags that are to
 // blame if it holds, and the message.
-func (c Config) Mistakes() (m configcheck.Mistakes) {
+func (c Config) ConfigErrors() (m configcheck.Errors) {
 	c.RaftAdvertise = cmp.Or(c.RaftAdvertise, c.RaftAddr)
 	m.Add(!peer.ValidID(c.NodeID), "node-id", "node id %q: use 1 to 64 of A-Z a-z 0-9 . _ -", c.NodeID)
 	m.Add(c.DataDir == "", "data-dir", "no data directory: set --data-dir")
@@ -116,7 +116,7 @@ func (c Config) Mistakes() (m configcheck.Mistakes) {
 }
 
 // addrMistakes returns what is wrong with the addresses for peers.
-func (c Config) addrMistakes() (m configcheck.Mistakes) {
+func (c Config) addrMistakes() (m configcheck.Errors) {
 	err := checkAddr(c.RaftAddr)
 	if c.RaftAdvertise == c.RaftAddr {
 		m.Add(err != nil, "raft-addr", "raft address: %w. To listen on all interfaces, also set --raft-advertise to the address that other nodes should use", err)
@@ -130,7 +130,7 @@ func (c Config) addrMistakes() (m configcheck.Mistakes) {
 	return m
 }
 
-func (c Config) peerMistakes() (m configcheck.Mistakes) {
+func (c Config) peerMistakes() (m configcheck.Errors) {
 	ids, addrs := map[string]bool{}, map[string]bool{}
 	for _, p := range c.Peers {
 		m.Add(!peer.ValidID(p.ID), "peers", "peer id %q: use 1 to 64 of A-Z a-z 0-9 . _ -", p.ID)

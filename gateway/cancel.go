@@ -101,7 +101,7 @@ type cancellation struct {
 
 // Claim implements holder.Keys: it cancels the key. Only Left is set in the response: how much longer
 // the key stays cancelled.
-func (c *cancellation) Claim(ctx context.Context, wait time.Duration) (*protocol.Answer, error) {
+func (c *cancellation) Claim(ctx context.Context, wait time.Duration) (*protocol.Response, error) {
 	if status := c.ranWith.Load(); status != 0 {
 		return nil, protocol.CompletedWith(int(status))
 	}
@@ -145,7 +145,7 @@ func (c *cancellation) UnknownAttempt(ctx context.Context) (holder.UnknownAttemp
 	lost, command := *c.attempt, c.request.command(fsm.Kind_CANCEL)
 	lost.Record = &fsm.Record{Fence: c.restoredFence, Attempt: 1, Origin: &fsm.Origin{Method: c.request.r.Method, Path: c.request.r.URL.EscapedPath(), Repeat: repeat}}
 	command.Fence = c.restoredFence
-	ask := func(ctx context.Context) (*protocol.Answer, error) {
+	ask := func(ctx context.Context) (*protocol.Response, error) {
 		found := lost.check(ctx)
 		switch found.outcome {
 		case "none": // step 3

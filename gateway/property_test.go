@@ -102,7 +102,7 @@ func TestThePropertyTestKnowsEverySetting(t *testing.T) {
 type drawnConfig struct {
 	route    Route
 	defaults Settings
-	warnings configcheck.Mistakes // of onced config check
+	warnings configcheck.Errors // of onced config check
 	resolved *route
 }
 
@@ -192,7 +192,7 @@ func (s *scenario) draw(to *Settings, name string) {
 func (s *scenario) check(c *drawnConfig) bool {
 	defaults := c.defaults.WithDefaults(Defaults.Default)
 	c.warnings = slices.Concat(defaults.Validate(), defaults.ValidateShared([]Route{c.route}), c.route.Validate(defaults))
-	if slices.ContainsFunc(c.warnings, func(m *configcheck.Mistake) bool { return !m.Tolerated }) {
+	if slices.ContainsFunc(c.warnings, func(m *configcheck.Error) bool { return !m.Tolerated }) {
 		return false
 	}
 	c.resolved = newRoute(c.route, defaults)

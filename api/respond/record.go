@@ -15,10 +15,10 @@ import (
 	"github.com/onced/onced/internal/protocol"
 )
 
-// AnswerOf returns the answer to a request from the response in o's record. If the body was too
+// ResponseOf returns the answer to a request from the response in o's record. If the body was too
 // large to keep, the answer has Dropped set, and the digest of the response if the record has one.
 // After a replay, the record shares a large body with the answer (shared.go).
-func AnswerOf(o *fsm.Outcome) (*protocol.Answer, error) {
+func ResponseOf(o *fsm.Outcome) (*protocol.Response, error) {
 	response := o.Record.GetResponse()
 	a := Retention(o)
 	a.Status, a.Header, a.Dropped = int(response.GetStatus()), make(http.Header, len(response.GetHeaders())), response.GetBodyDropped()
@@ -39,14 +39,14 @@ func AnswerOf(o *fsm.Outcome) (*protocol.Answer, error) {
 	return a, nil
 }
 
-// ForAnswer returns only those fields of r that AnswerOf reads. A gateway needs no others for a replay.
-func ForAnswer(r *fsm.Record) *fsm.Record {
+// ForResponse returns only those fields of r that ResponseOf reads. A gateway needs no others for a replay.
+func ForResponse(r *fsm.Record) *fsm.Record {
 	return &fsm.Record{ExpiresAt: r.ExpiresAt, Response: r.Response}
 }
 
 // Retention returns an Answer that only says how long o's record is still kept, and whether it is a replay.
-func Retention(o *fsm.Outcome) *protocol.Answer {
-	return &protocol.Answer{Left: time.Duration(o.Record.GetExpiresAt()-o.Time) * time.Millisecond, Replayed: o.Code == fsm.Code_REPLAY}
+func Retention(o *fsm.Outcome) *protocol.Response {
+	return &protocol.Response{Left: time.Duration(o.Record.GetExpiresAt()-o.Time) * time.Millisecond, Replayed: o.Code == fsm.Code_REPLAY}
 }
 
 // retryAfter returns how many seconds a client should wait before it asks again about a claim in

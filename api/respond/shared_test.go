@@ -14,7 +14,7 @@ func TestConcurrentReplaysShareTheirBody(t *testing.T) {
 	replay := func(stored *fsm.Response) []byte {
 		t.Helper()
 		read := fsm.Response{Body: bytes.Clone(stored.Body), Encoding: stored.Encoding, Size: stored.Size, Digest: stored.Digest}
-		a, err := AnswerOf(&fsm.Outcome{Code: fsm.Code_REPLAY, Record: &fsm.Record{Response: &read}})
+		a, err := ResponseOf(&fsm.Outcome{Code: fsm.Code_REPLAY, Record: &fsm.Record{Response: &read}})
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -39,13 +39,13 @@ func (c *configCheckCmd) check(s *console.Session) error {
 	if err != nil {
 		return err
 	}
-	if !slices.ContainsFunc(mistakes, (*configcheck.Mistake).Fails) {
+	if !slices.ContainsFunc(mistakes, (*configcheck.Error).Fails) {
 		mistakes = append(mistakes, settings.presetHints()...)
 	}
 	if _, fatal := settings.judge(mistakes); fatal == nil { // or nothing is in force. judge also adds the lines
 		mistakes = slices.Concat(mistakes, settings.notInForce(), settings.gatewayWarnings())
 	}
-	slices.SortStableFunc(mistakes, func(a, b *configcheck.Mistake) int { return cmp.Compare(a.At.Line, b.At.Line) })
+	slices.SortStableFunc(mistakes, func(a, b *configcheck.Error) int { return cmp.Compare(a.At.Line, b.At.Line) })
 	wrong := 0
 	for _, m := range mistakes {
 		m.At.Source = cmp.Or(m.At.Source, printablePath(c.File)) // a missing setting has no line
@@ -72,7 +72,7 @@ func (c *configCheckCmd) check(s *console.Session) error {
 }
 
 // gatewayWarnings returns what a running gateway would log about its routes.
-func (c *sharedFlags) gatewayWarnings() (all configcheck.Mistakes) {
+func (c *sharedFlags) gatewayWarnings() (all configcheck.Errors) {
 	for r := range c.appliedRoutes {
 		warning := gateway.LedgerWarning(r.inForce.Settings, r.DeclaresLedger())
 		all.Advise(warning != "", "", "route %s: %s", r.Path, warning).At = r.place()
@@ -83,7 +83,7 @@ func (c *sharedFlags) gatewayWarnings() (all configcheck.Mistakes) {
 var namesPayment = regexp.MustCompile(`(?i)charge|\bpay|checkout|refund`)
 
 // presetHints advises the preset for each route that looks like a payment, and that a renewed token defeats.
-func (c *sharedFlags) presetHints() (all configcheck.Mistakes) {
+func (c *sharedFlags) presetHints() (all configcheck.Errors) {
 	for _, written := range c.routes {
 		r := written.Effective(c.Default)
 		mayPay := r.Key != config.KeyOff && (r.Cancels() || namesPayment.MatchString(r.Path))
@@ -97,7 +97,7 @@ func (c *sharedFlags) presetHints() (all configcheck.Mistakes) {
 // checkFile returns the settings and mistakes of a file, for the command that it is meant for: onced gateway
 // if it has the setting nodes, unless only onced serve accepts the file, and otherwise the command that knows
 // more of its settings. If both know them all, an upstream without gateway-addr means onced gateway.
-func checkFile(path string) (*sharedFlags, configcheck.Mistakes, error) {
+func checkFile(path string) (*sharedFlags, configcheck.Errors, error) {
 	parsed, err := parseFileOnly("gateway", path)
 	if err != nil {
 		return nil, nil, err
@@ -110,7 +110,7 @@ func checkFile(path string) (*sharedFlags, configcheck.Mistakes, error) {
 		return nil, nil, err
 	}
 	node := &parsed.Serve
-	if len(gateway.Nodes) > 0 && slices.ContainsFunc(node.mistakes(), func(m *configcheck.Mistake) bool { return !m.Advice }) {
+	if len(gateway.Nodes) > 0 && slices.ContainsFunc(node.mistakes(), func(m *configcheck.Error) bool { return !m.Advice }) {
 		return &gateway.sharedFlags, gateway.fileMistakes(), nil
 	}
 	gatewayKnowsMore := len(gateway.origins) - len(node.origins)
@@ -122,7 +122,7 @@ func checkFile(path string) (*sharedFlags, configcheck.Mistakes, error) {
 
 // fileMistakes returns the mistakes of a gateway's file. Missing nodes and a missing service name are
 // only hints, as they are often left to a flag or a variable.
-func (c *gatewayCmd) fileMistakes() configcheck.Mistakes {
+func (c *gatewayCmd) fileMistakes() configcheck.Errors {
 	mistakes := c.mistakes()
 	for _, m := range mistakes {
 		if len(c.Nodes) == 0 && slices.Equal(m.Names, []string{"nodes"}) || c.Service == "" && slices.Equal(m.Names, []string{"service"}) {

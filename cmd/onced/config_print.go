@@ -48,7 +48,7 @@ func (c *configGatewayCmd) Run(s *console.Session) error {
 
 // printSettings prints a line for each setting, with its origin, then the routes, what is in force on each, and the
 // warnings. If a mistake would prevent the start, it prints nothing and returns the error.
-func (c *sharedFlags) printSettings(w io.Writer, all configcheck.Mistakes) error {
+func (c *sharedFlags) printSettings(w io.Writer, all configcheck.Errors) error {
 	warnings, err := c.judge(all)
 	if err != nil {
 		return err

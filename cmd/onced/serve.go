@@ -110,7 +110,7 @@ func (c *serveCmd) Run(s *console.Session) error {
 // setUpProcess is the first step of both a node and a gateway. It fails if the settings have
 // mistakes, and logs those that are tolerated. It tunes the garbage collector, and returns the log
 // and a registry with the metrics of the process. files are those that the process has read so far.
-func (c *sharedFlags) setUpProcess(s *console.Session, mistakes configcheck.Mistakes, files ...string) (*slog.Logger, *prometheus.Registry, error) {
+func (c *sharedFlags) setUpProcess(s *console.Session, mistakes configcheck.Errors, files ...string) (*slog.Logger, *prometheus.Registry, error) {
 	warnings, err := c.judge(mistakes)
 	if err != nil {
 		return nil, nil, &settingsError{err}

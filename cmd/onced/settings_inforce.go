@@ -90,7 +90,7 @@ func (r *appliedRoute) place() configcheck.Origin {
 }
 
 // notInForce returns a warning for each written value that a route does not get.
-func (c *sharedFlags) notInForce() (all configcheck.Mistakes) {
+func (c *sharedFlags) notInForce() (all configcheck.Errors) {
 	for r := range c.appliedRoutes {
 		if r.inForce.Key == config.KeyOff { // it only forwards, so its other values do not matter
 			all.Advise(r.Path != defaultRoute && !r.has("key"), "", "route %s: it inherits key off from the top level, so it protects nothing, and every retry runs again: "+
@@ -177,7 +177,7 @@ func (r *appliedRoute) canState(s routeFlag, from *gateway.Route) bool {
 	}
 	s.in(&stated).Set(value)
 	_, inForce := stated.Compare(r.top.Default)
-	return !value.IsZero() && s.equal(&inForce, from) && !slices.ContainsFunc(stated.Validate(r.top.Default), func(m *configcheck.Mistake) bool {
+	return !value.IsZero() && s.equal(&inForce, from) && !slices.ContainsFunc(stated.Validate(r.top.Default), func(m *configcheck.Error) bool {
 		return slices.Contains(m.Names, s.flag.Name)
 	})
 }

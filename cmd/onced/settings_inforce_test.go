@@ -75,7 +75,7 @@ func TestEveryWrittenValueIsInForceOrReported(t *testing.T) {
 }
 
 // warnedAtStart returns what a gateway or node logs about its settings, and fails if it would not start.
-func warnedAtStart(t *testing.T, c *sharedFlags, all configcheck.Mistakes) string {
+func warnedAtStart(t *testing.T, c *sharedFlags, all configcheck.Errors) string {
 	t.Helper()
 	var log strings.Builder
 	warnings, err := c.judge(all)

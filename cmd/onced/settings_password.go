@@ -17,7 +17,7 @@ var addressSettings = strings.Fields("http-addr raft-addr raft-advertise peers j
 	"upstream upstream-health caller-url cors-origins settle path")
 
 // passwordMistakes returns a mistake for each setting, also of a route, whose address has a password.
-func (c *sources) passwordMistakes() (all configcheck.Mistakes) {
+func (c *sources) passwordMistakes() (all configcheck.Errors) {
 	check := func(s *flagSet, place string) {
 		for _, flag := range s.flags {
 			name := strings.TrimPrefix(flag.Name, "gateway-")

@@ -28,7 +28,7 @@ var (
 
 // textMistakes returns a mistake for each value with a placeholder or an invisible character, and a
 // hint for each file that is not there. The messages begin with place: "--", or "route /charges: ".
-func (s *flagSet) textMistakes(place string) (all configcheck.Mistakes) {
+func (s *flagSet) textMistakes(place string) (all configcheck.Errors) {
 	for _, flag := range s.flags {
 		at, set := s.origins[flag.Name]
 		if !set || flag.Name == "config" {
@@ -39,7 +39,7 @@ func (s *flagSet) textMistakes(place string) (all configcheck.Mistakes) {
 			if found == "" && flag.Tag.Type == pathType {
 				found = lowerPlaceholder.FindString(text)
 			}
-			add := func(format string, args ...any) *configcheck.Mistake {
+			add := func(format string, args ...any) *configcheck.Error {
 				m := all.Add(true, "", "%s%s "+format, append([]any{place, flag.Name}, args...)...)
 				m.Tolerated = flag.Tag.Type == pathType && isInUse(text) // the path works, and may have a node's data
 				if at != fromFlag {
@@ -111,7 +111,7 @@ func (c *sources) explainCharacters(raw []byte, from int) {
 		} else {
 			continue
 		}
-		others = slices.DeleteFunc(others, func(m *configcheck.Mistake) bool { return m.At.Line == i+1 })
+		others = slices.DeleteFunc(others, func(m *configcheck.Error) bool { return m.At.Line == i+1 })
 	}
 	c.wrong = append(c.wrong, others...)
 }

@@ -12,7 +12,7 @@ import (
 
 // uniqueMistakes returns everything that is wrong with --unique. A doubtful name is certainly wrong only for a node
 // that founds a cluster. Any other node checks at its start whether the cluster uses the name.
-func (c *serveCmd) uniqueMistakes() (m configcheck.Mistakes) {
+func (c *serveCmd) uniqueMistakes() (m configcheck.Errors) {
 	doubtful := c.doubtfulUnique()
 	founds := c.Join == "" && !c.AwaitBootstrap && !isInUse(c.DataDir)
 	for _, name := range c.Unique {
@@ -30,7 +30,7 @@ func (c *serveCmd) uniqueMistakes() (m configcheck.Mistakes) {
 func (c *serveCmd) doubtfulUnique() map[string]error {
 	doubtful := map[string]error{}
 	for _, name := range c.Unique {
-		if why := jsonbody.UniqueMistake(name); why != "" {
+		if why := jsonbody.WhyBadUniqueField(name); why != "" {
 			doubtful[name] = fmt.Errorf("--unique %q: %s. If your data really has this name, start without it, and add it with `onced unique add --force`", name, why)
 		}
 	}

@@ -90,7 +90,7 @@ func TidyPaths(u *url.URL) []string {
 func PlainPath(p string) string { return strings.ToLower(TidyPaths(&url.URL{Path: p})[0]) }
 
 // pathErrors checks the path of a route, and what depends on how much it matches.
-func (r Route) pathErrors() (all configcheck.Mistakes) {
+func (r Route) pathErrors() (all configcheck.Errors) {
 	plain := variable.ReplaceAllString(r.Path, "") // the path without its variables
 	switch _, err := r.Pattern(); {
 	case !strings.HasPrefix(r.Path, "/"):

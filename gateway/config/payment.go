@@ -13,7 +13,7 @@ import (
 // depends on the preset lists it in its names, so that it is also reported if the route inherits the other values.
 
 // strictIfPayment turns all warnings about a payment route into errors.
-func (s Settings) strictIfPayment(all configcheck.Mistakes) configcheck.Mistakes {
+func (s Settings) strictIfPayment(all configcheck.Errors) configcheck.Errors {
 	for _, m := range all {
 		if s.IsPayment() && m.Tolerated {
 			m.Tolerated, m.Names = false, append(m.Names, "preset")
@@ -23,7 +23,7 @@ func (s Settings) strictIfPayment(all configcheck.Mistakes) configcheck.Mistakes
 }
 
 // moneyErrors checks the settings that routes and the gateway have. namespace is s.Namespace, parsed.
-func (s Settings) moneyErrors(namespace Sources) (all configcheck.Mistakes) {
+func (s Settings) moneyErrors(namespace Sources) (all configcheck.Errors) {
 	why := s.cancelDoubt()
 	all.Add(s.Cancels() && why != "" && s.whyCancelIsUnsafe() == "", "cancel namespace preset", "cancel: a paid request may be reported as cancelled: %s", why)
 	for _, from := range namespace {
@@ -49,18 +49,18 @@ func (s Settings) moneyErrors(namespace Sources) (all configcheck.Mistakes) {
 
 // OpenSettlePaths returns an error for each route whose outcome check clients can reach through another
 // route, by the index of the first. d are the gateway's settings.
-func OpenSettlePaths(routes []Route, d Settings) map[int]*configcheck.Mistake {
+func OpenSettlePaths(routes []Route, d Settings) map[int]*configcheck.Error {
 	keyed := map[string]string{} // the paths of the routes that take keys
 	for _, r := range routes {
 		if r.resolved(d).Key != KeyOff {
 			keyed[PlainPath(r.Path)] = r.Path
 		}
 	}
-	all := map[int]*configcheck.Mistake{}
+	all := map[int]*configcheck.Error{}
 	for i, r := range routes {
 		s := r.resolved(d).Settings
 		if open, ok := keyed[PlainPath(s.Settle)]; ok && s.Settles() && s.Settle != r.Path { // Route.Validate reports that
-			all[i] = new(configcheck.Mistakes).Add(true, "settle", "settle %s: clients reach this path through the route %s, and the service would take them for a gateway: remove that route, or use a separate path for outcome checks", s.Settle, open)
+			all[i] = new(configcheck.Errors).Add(true, "settle", "settle %s: clients reach this path through the route %s, and the service would take them for a gateway: remove that route, or use a separate path for outcome checks", s.Settle, open)
 		}
 	}
 	return all

@@ -144,7 +144,7 @@ func (t *check) keyIsFree(a *serviceAnswer) bool {
 	if a.marked { // the route's lists of statuses do not apply
 		return protocol.Decide(protocol.Facts{Settles: true, Status: a.status, Header: a.header}) == protocol.Release
 	}
-	return protocol.Answers{NotRecorded: t.NotRecorded}.MeaningOf(a.status, a.header) == protocol.NothingDone
+	return protocol.ResponseRules{NotRecorded: t.NotRecorded}.MeaningOf(a.status, a.header) == protocol.NothingDone
 }
 
 // isFinal reports whether a gateway may record an error without an outcome check. It does not if, for

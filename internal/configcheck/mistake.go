@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// Mistake is one mistake in the settings, such as --http-cert without --http-key.
-type Mistake struct {
+// Error is one mistake in the settings, such as --http-cert without --http-key.
+type Error struct {
 	err error // names the setting, and says how to mend it
 	// Names are the settings that it is about, such as http-cert and http-key.
 	Names []string
@@ -27,20 +27,20 @@ type Mistake struct {
 }
 
 // Error returns the text, prefixed with its origin if that is known.
-func (m *Mistake) Error() string {
+func (m *Error) Error() string {
 	if m.At.Source == "" {
 		return m.err.Error()
 	}
 	return m.At.Source + ": " + m.err.Error()
 }
 
-// Mistakes is everything that is wrong with some settings.
-type Mistakes []*Mistake
+// Errors is everything that is wrong with some settings.
+type Errors []*Error
 
 // Add adds a mistake if bad is true. names are separated by spaces. It returns the mistake, so that
 // the caller can set more of its fields. If bad is false, the result is in no list.
-func (all *Mistakes) Add(bad bool, names, format string, args ...any) *Mistake {
-	m := new(Mistake)
+func (all *Errors) Add(bad bool, names, format string, args ...any) *Error {
+	m := new(Error)
 	if bad {
 		m.err, m.Names = fmt.Errorf(format, args...), strings.Fields(names)
 		*all = append(*all, m)
@@ -49,25 +49,25 @@ func (all *Mistakes) Add(bad bool, names, format string, args ...any) *Mistake {
 }
 
 // Warn adds a mistake that is Tolerated, if bad is true.
-func (all *Mistakes) Warn(bad bool, names, format string, args ...any) {
+func (all *Errors) Warn(bad bool, names, format string, args ...any) {
 	all.Add(bad, names, format, args...).Tolerated = true
 }
 
 // Advise adds a mistake that is only Advice, if bad is true. It returns the mistake, as Add does.
-func (all *Mistakes) Advise(bad bool, names, format string, args ...any) *Mistake {
+func (all *Errors) Advise(bad bool, names, format string, args ...any) *Error {
 	m := all.Add(bad, names, format, args...)
 	m.Tolerated, m.Advice = true, true
 	return m
 }
 
 // Fails reports whether `onced config check` fails for the mistake.
-func (m *Mistake) Fails() bool { return !m.Hint && !m.Advice }
+func (m *Error) Fails() bool { return !m.Hint && !m.Advice }
 
 // Check adds err as a mistake in the setting with this name, unless err is nil.
-func (all *Mistakes) Check(name string, err error) { all.Add(err != nil, name, "%w", err) }
+func (all *Errors) Check(name string, err error) { all.Add(err != nil, name, "%w", err) }
 
 // Err returns all mistakes as one error, or nil.
-func (all Mistakes) Err() error {
+func (all Errors) Err() error {
 	errs := make([]error, len(all))
 	for i, m := range all {
 		errs[i] = m

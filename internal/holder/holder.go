@@ -38,7 +38,7 @@ type Keys interface {
 	// Claim claims the key. It waits up to wait for another attempt. It returns the recorded
 	// answer, or nil if the claim was granted. After an error there is no claim, or it is being
 	// released in the background.
-	Claim(ctx context.Context, wait time.Duration) (*protocol.Answer, error)
+	Claim(ctx context.Context, wait time.Duration) (*protocol.Response, error)
 	// UnknownAttempt returns the attempt that left the outcome unknown, and whether the service can
 	// say what became of it.
 	UnknownAttempt(ctx context.Context) (UnknownAttempt, bool)
@@ -80,7 +80,7 @@ func New(tasks *Tasks, uncertain func(error) bool) *Engine {
 // Claim claims a key. It returns the recorded answer, or nil if the claim was granted. If another
 // attempt holds the key, Claim waits for it for up to wait. If an attempt has left its outcome
 // unknown, Claim waits for up to settleWait for the service to say what became of it.
-func (e *Engine) Claim(ctx context.Context, k Keys, wait, settleWait time.Duration) (*protocol.Answer, error) {
+func (e *Engine) Claim(ctx context.Context, k Keys, wait, settleWait time.Duration) (*protocol.Response, error) {
 	startedAt := time.Now()
 	for first := true; ; first = false {
 		answer, err := k.Claim(ctx, max(0, wait-time.Since(startedAt)))

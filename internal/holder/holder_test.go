@@ -142,15 +142,15 @@ func TestWorkDoesNotBeginUnderALateGrantThatCannotBeRenewed(t *testing.T) {
 func TestManyWhoWaitShareACheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e, began, asked := newEngine(t), time.Now(), 0
-		charged := &protocol.Answer{Status: 201}
-		lost := UnknownAttempt{Key: "k", Fence: 7, Ask: func(context.Context) (*protocol.Answer, error) {
+		charged := &protocol.Response{Status: 201}
+		lost := UnknownAttempt{Key: "k", Fence: 7, Ask: func(context.Context) (*protocol.Response, error) {
 			asked++
 			if time.Since(began) < 5*time.Second {
 				return nil, errAway
 			}
 			return charged, nil
 		}}
-		answers := make(chan *protocol.Answer, 30)
+		answers := make(chan *protocol.Response, 30)
 		for range cap(answers) {
 			go func() {
 				answer, _ := e.Await(t.Context(), lost, began.Add(10*time.Second))
@@ -172,7 +172,7 @@ func TestManyWhoWaitShareACheck(t *testing.T) {
 func TestProcessesTakeTurnsToCheck(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var notedAt, checks atomic.Int64
-		ask := func(context.Context) (*protocol.Answer, error) {
+		ask := func(context.Context) (*protocol.Response, error) {
 			notedAt.Store(time.Now().UnixMilli())
 			checks.Add(1)
 			return nil, errAway
@@ -195,7 +195,7 @@ func TestProcessesTakeTurnsToCheck(t *testing.T) {
 func TestAnUrgentCheckSkipsThePause(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e, asked := newEngine(t), 0
-		lost := UnknownAttempt{Key: "k", Fence: 7, Ask: func(context.Context) (*protocol.Answer, error) { asked++; return nil, errAway }}
+		lost := UnknownAttempt{Key: "k", Fence: 7, Ask: func(context.Context) (*protocol.Response, error) { asked++; return nil, errAway }}
 		for _, urgent := range []bool{false, false, true, false} {
 			lost.Urgent = urgent
 			e.Sweep(t.Context(), func(_ context.Context, visit func(UnknownAttempt) bool) { visit(lost) })
@@ -213,15 +213,15 @@ type request struct {
 	settled   bool
 }
 
-func (r *request) Claim(context.Context, time.Duration) (*protocol.Answer, error) {
+func (r *request) Claim(context.Context, time.Duration) (*protocol.Response, error) {
 	if !r.settled {
 		return nil, protocol.OutcomeUnknown
 	}
-	return &protocol.Answer{Status: 201}, nil
+	return &protocol.Response{Status: 201}, nil
 }
 
 func (r *request) UnknownAttempt(context.Context) (UnknownAttempt, bool) {
-	return UnknownAttempt{Key: "k", Ask: func(context.Context) (*protocol.Answer, error) {
+	return UnknownAttempt{Key: "k", Ask: func(context.Context) (*protocol.Response, error) {
 		if r.settled = !time.Now().Before(r.settledAt); !r.settled {
 			return nil, errAway
 		}

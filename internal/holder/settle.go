@@ -39,7 +39,7 @@ type UnknownAttempt struct {
 	JustChecked bool
 	// Ask asks the service once, and records what it says. The error says why the outcome is still
 	// unknown. The answer is what the client should have got, if the service knows that.
-	Ask func(context.Context) (*protocol.Answer, error)
+	Ask func(context.Context) (*protocol.Response, error)
 }
 
 // check asks the service once what became of an attempt. While the service does not know, more
@@ -50,7 +50,7 @@ type check struct {
 
 	answered   chan struct{} // closed once the fields below are set
 	answeredAt time.Time
-	answer     *protocol.Answer
+	answer     *protocol.Response
 	err        error
 }
 
@@ -117,7 +117,7 @@ func (e *Engine) askLater(a UnknownAttempt, c *check, pause time.Duration) {
 // Await asks the service about an attempt until the outcome is known, and returns the answer, if
 // there is one. It gives up at the deadline, or when ctx ends. Then the error says why the outcome
 // is still unknown.
-func (e *Engine) Await(ctx context.Context, a UnknownAttempt, deadline time.Time) (*protocol.Answer, error) {
+func (e *Engine) Await(ctx context.Context, a UnknownAttempt, deadline time.Time) (*protocol.Response, error) {
 	wait := time.Until(deadline)
 	if a.PastDeadline {
 		wait = max(wait, longestPauseForClient+checkTimeout)

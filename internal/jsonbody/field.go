@@ -157,7 +157,7 @@ func FindFormField(form []byte, path string) jsontext.Value {
 }
 
 // spellings rewrite other notations (JSONPath, jq, JSON Pointer, forms) into a path, in this order.
-// They only serve to suggest the right path in PathMistake.
+// They only serve to suggest the right path in WhyBadPath.
 var spellings = []struct {
 	from *regexp.Regexp
 	to   string
@@ -174,15 +174,15 @@ var spellings = []struct {
 	{regexp.MustCompile(`^\.|\.$`), ""},
 }
 
-// MayBeOneName reports whether the only fault that PathMistake finds in a path is its spaces. "email phone"
+// MayBeOneName reports whether the only fault that WhyBadPath finds in a path is its spaces. "email phone"
 // is probably a list, but "first name" can be a field, and has no other spelling.
 func MayBeOneName(path string) bool {
-	return strings.Contains(path, " ") && PathMistake(strings.ReplaceAll(path, " ", "_"), false) == ""
+	return strings.Contains(path, " ") && WhyBadPath(strings.ReplaceAll(path, " ", "_"), false) == ""
 }
 
-// PathMistake says why a path would not find the field that its author meant, and what to write. It
+// WhyBadPath says why a path would not find the field that its author meant, and what to write. It
 // returns "" if the path is right. allowStar says whether the setting can take the values of a *.
-func PathMistake(path string, allowStar bool) string {
+func WhyBadPath(path string, allowStar bool) string {
 	meant := path
 	if strings.HasPrefix(path, "/") || strings.HasPrefix(path, "#/") {
 		meant = strings.ReplaceAll(meant, "/", ".")
@@ -208,12 +208,12 @@ func PathMistake(path string, allowStar bool) string {
 	return ""
 }
 
-// UniqueMistake is PathMistake for a unique field. A list that was split at a comma inside brackets leaves half of them.
-func UniqueMistake(name string) string {
+// WhyBadUniqueField is WhyBadPath for a unique field. A list that was split at a comma inside brackets leaves half of them.
+func WhyBadUniqueField(name string) string {
 	if strings.Count(name, "[") != strings.Count(name, "]") {
 		return "it is read as a single field name: for a list write email,phone"
 	}
-	return PathMistake(name, true /* allowStar */)
+	return WhyBadPath(name, true /* allowStar */)
 }
 
 // IsSeveralNames reports whether a name looks like a list, such as "email,phone" or "email phone".

@@ -67,12 +67,12 @@ func TestOtherSpellingsOfAPathAreExplained(t *testing.T) {
 		"units[-1].id": "items.*.sku", "units[?(@.id)]": "items.*.sku", "units[0:2]": "items.*.sku", "$..id": "items.*.sku", "*_at": "items.*.sku", "sent_*": "items.*.sku",
 		"a.b": "", "units.0.id": "", "units.*.id": "", "*": "", "$ref": "", "@type": "", "Order ID": "", "app.example/id": "", "urn:x": "", "größe": "",
 	} {
-		got := PathMistake(path, true)
+		got := WhyBadPath(path, true)
 		if !strings.HasSuffix(got, want) || (got == "") != (want == "") {
 			t.Errorf("%s: %q, want %q", path, got, want)
 		}
 	}
-	if got := PathMistake("units[*].id", false); !strings.HasSuffix(got, "units.0.id") {
+	if got := WhyBadPath("units[*].id", false); !strings.HasSuffix(got, "units.0.id") {
 		t.Errorf("where one value is needed: %q", got)
 	}
 }

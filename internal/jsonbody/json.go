@@ -20,8 +20,8 @@ func JSONText(b []byte) (text []byte, mistake string) {
 	return bytes.TrimPrefix(b, []byte("\xef\xbb\xbf")), ""
 }
 
-// JSONMistake describes an error of jsontext for the client that sent the JSON.
-func JSONMistake(err error) string {
+// WhyBadJSON describes an error of jsontext for the client that sent the JSON.
+func WhyBadJSON(err error) string {
 	at, ok := errors.AsType[*jsontext.SyntacticError](err)
 	switch {
 	case !ok:

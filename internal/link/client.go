@@ -55,7 +55,7 @@ func NewClient(conn io.ReadWriteCloser) *Client {
 
 // Do sends r, and waits for the answer. If ctx ends first, it cancels r. After any error but
 // ErrUnsent, the command may have run.
-func (c *Client) Do(ctx context.Context, r Request) (a Answer, err error) {
+func (c *Client) Do(ctx context.Context, r Request) (a Response, err error) {
 	size := headSize + len(r.Prefer) + len(r.Body)
 	if size > maxPayload {
 		return a, ErrUnsent

@@ -41,7 +41,7 @@ const (
 	kindCommand frames.Kind = 1 // from the gateway: an encoded Request
 	kindCancel  frames.Kind = 2 // from the gateway: it no longer waits for the answer
 	kindPing    frames.Kind = 3 // from the gateway: the node sends an empty answer at once
-	kindPiece   frames.Kind = 4 // from the node: a part of an encoded Answer
+	kindPiece   frames.Kind = 4 // from the node: a part of an encoded Response
 	kindAnswer  frames.Kind = 5 // from the node: its last part
 	kindClosing frames.Kind = 6 // from the node: it is stopping, and wants no new commands
 )
@@ -70,8 +70,8 @@ type Request struct {
 	Expired <-chan struct{}
 }
 
-// Answer is what a gateway needs of the answer to a request.
-type Answer struct {
+// Response is what a gateway needs of the answer to a request.
+type Response struct {
 	Status int
 	CutOff bool // the answer has protocol.CutOffHeader
 	// Headers has the values of the headers that were named to Accept, one on each line. If Retry-After was not
@@ -83,7 +83,7 @@ type Answer struct {
 var errMalformed = errors.New("a frame of the link is malformed")
 
 // appendHead encodes what comes before a body: status (2 bytes), flag (1), length of header (1), and
-// header. For a Request these are 0, Failover and Prefer; for an Answer, Status, CutOff and Headers.
+// header. For a Request these are 0, Failover and Prefer; for an Response, Status, CutOff and Headers.
 func appendHead(b []byte, status int, flag bool, header string) []byte {
 	b = append(binary.BigEndian.AppendUint16(b, uint16(status)), 0, byte(len(header)))
 	if flag {

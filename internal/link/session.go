@@ -242,7 +242,7 @@ type answerWriter struct {
 	id     uint64
 	header http.Header
 	begun  bool   // WriteHeader was called
-	unsent []byte // the part of the encoded Answer that is not sent yet; at most maxPayload
+	unsent []byte // the part of the encoded Response that is not sent yet; at most maxPayload
 }
 
 func (w *answerWriter) Header() http.Header { return w.header }

@@ -14,8 +14,8 @@ import (
 	"golang.org/x/net/http/httpguts"
 )
 
-// Answer is the recorded answer to a request. Send changes it, so it serves one request only.
-type Answer struct {
+// Response is the recorded answer to a request. Send changes it, so it serves one request only.
+type Response struct {
 	Status int
 	Header http.Header // with canonical names
 	Body   []byte
@@ -41,7 +41,7 @@ const (
 
 // Send sends the answer. sent is the key as the client sent it, and pages decides the CORS
 // headers. If the body was not kept, Send sends nothing and returns ResponseNotKept.
-func (a *Answer) Send(w http.ResponseWriter, r *http.Request, sent string, pages Pages) error {
+func (a *Response) Send(w http.ResponseWriter, r *http.Request, sent string, pages Pages) error {
 	if a.Dropped {
 		return NotKept(a.Status, a.Digest)
 	}
@@ -63,7 +63,7 @@ func (a *Answer) Send(w http.ResponseWriter, r *http.Request, sent string, pages
 
 // Refusal returns the problem in a if onced itself refused the request, and nil otherwise. A
 // refused request never ran: it was cancelled, or it repeats a purchase that has another key.
-func (a *Answer) Refusal() *Problem {
+func (a *Response) Refusal() *Problem {
 	if a.Status != http.StatusConflict || a.Header.Get("Content-Type") != ProblemMedia {
 		return nil
 	}
@@ -80,7 +80,7 @@ func (a *Answer) Refusal() *Problem {
 // restore copies the recorded headers to h. Recorded CORS headers allow the page of the first
 // request to read the answer. So another page gets them only if they allow every page. If an outer
 // handler has set CORS headers of its own, those stay.
-func (a *Answer) restore(h http.Header, origin string) {
+func (a *Response) restore(h http.Header, origin string) {
 	allowed := a.Header.Get(allowOrigin)
 	readable := h.Get(allowOrigin) == "" && (allowed == "*" || allowed == origin)
 	alreadySet := http.Header{"Vary": h["Vary"], "Preference-Applied": h["Preference-Applied"]} // these are lists, so they are merged
@@ -110,7 +110,7 @@ func KeepType(h http.Header) {
 }
 
 // SetReplayHeaders sets the headers that say how long the record is kept, and whether this is a replay.
-func (a *Answer) SetReplayHeaders(h http.Header) {
+func (a *Response) SetReplayHeaders(h http.Header) {
 	// Set directly, since Set would write the name as Idempotency-Ttl.
 	h[TTLHeader] = []string{strconv.FormatInt(int64(max(0, a.Left)/time.Second), 10)}
 	if a.Replayed {
@@ -130,7 +130,7 @@ const maxPlain = 32 << 20
 // A strong ETag stands for exactly these bytes, so it becomes a weak one (RFC 9110, section 8.8.3).
 // Both forms get Vary: Accept-Encoding. An answer is left unchanged if it has another encoding,
 // Cache-Control: no-transform, or a digest header, which only fits the recorded bytes.
-func (a *Answer) fitEncoding(accepted []string) {
+func (a *Response) fitEncoding(accepted []string) {
 	if encoding := a.Header["Content-Encoding"]; len(encoding) != 1 || !isGzip(encoding[0]) || httpguts.HeaderValuesContainsToken(a.Header["Cache-Control"], "no-transform") {
 		return
 	}

@@ -7,10 +7,10 @@ import (
 
 // TestAStatusSaysWhetherARetryRuns tries each status without and with Retry-After.
 func TestAStatusSaysWhetherARetryRuns(t *testing.T) {
-	block, retry := Answers{NotRecorded: []int{302, 404}}, Answers{Retry: true, NotRecorded: []int{409}, Recorded: []int{307, 408, 429, 500}}
-	asked := Answers{Unknown: []int{429, 500, 503}}
+	block, retry := ResponseRules{NotRecorded: []int{302, 404}}, ResponseRules{Retry: true, NotRecorded: []int{409}, Recorded: []int{307, 408, 429, 500}}
+	asked := ResponseRules{Unknown: []int{429, 500, 503}}
 	for _, c := range []struct {
-		service     Answers
+		service     ResponseRules
 		plain, busy Meaning
 		statuses    []int
 	}{
@@ -37,7 +37,7 @@ func TestAStatusSaysWhetherARetryRuns(t *testing.T) {
 }
 
 func TestAnErrorThatTheServiceConfirmsIsFinal(t *testing.T) {
-	if got := (Answers{Unknown: []int{500}}).MeaningOfOutcome(500, nil); got != Final {
+	if got := (ResponseRules{Unknown: []int{500}}).MeaningOfOutcome(500, nil); got != Final {
 		t.Errorf("it means %d", got)
 	}
 }
@@ -51,7 +51,7 @@ func TestOriginsAreWrittenAsBrowsersSendThem(t *testing.T) {
 		"https://Shop.example:443": "browsers send it as https://shop.example",
 		"http://shop.example:80":   "browsers send it as http://shop.example",
 	} {
-		if got := OriginMistake(origin); got != want {
+		if got := WhyBadOrigin(origin); got != want {
 			t.Errorf("%s: got %q, want %q", origin, got, want)
 		}
 	}

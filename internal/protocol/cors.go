@@ -66,9 +66,9 @@ func varyByOrigin(h http.Header) {
 	}
 }
 
-// OriginMistake says what is wrong with a configured origin, or "". It must be written exactly as
+// WhyBadOrigin says what is wrong with a configured origin, or "". It must be written exactly as
 // browsers send it.
-func OriginMistake(origin string) string {
+func WhyBadOrigin(origin string) string {
 	if origin == "*" {
 		return ""
 	}

@@ -32,7 +32,7 @@ func TestAReplayIsInAnEncodingThatTheClientReads(t *testing.T) {
 		{"plain alone", "identity", true},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			a := &Answer{Status: 201, Replayed: true, Body: zipped(`{"id":1}`), Header: http.Header{"Content-Encoding": {"gzip"}, "Etag": {`"x"`}, "Vary": {"Accept"}}}
+			a := &Response{Status: 201, Replayed: true, Body: zipped(`{"id":1}`), Header: http.Header{"Content-Encoding": {"gzip"}, "Etag": {`"x"`}, "Vary": {"Accept"}}}
 			want, encoding, tag := string(a.Body), "gzip", `"x"`
 			if tt.plain {
 				want, encoding, tag = `{"id":1}`, "", `W/"x"`
@@ -55,7 +55,7 @@ func TestAReplayIsInAnEncodingThatTheClientReads(t *testing.T) {
 }
 
 func TestSomeAnswersStayAsTheyWereRecorded(t *testing.T) {
-	for name, a := range map[string]*Answer{
+	for name, a := range map[string]*Response{
 		"the first answer": {Body: zipped("x"), Header: http.Header{"Content-Encoding": {"gzip"}}},
 		"a digest":         {Replayed: true, Body: zipped("x"), Header: http.Header{"Content-Encoding": {"gzip"}, "Content-Digest": {"sha-256=:eA==:"}}},
 		"an older digest":  {Replayed: true, Body: zipped("x"), Header: http.Header{"Content-Encoding": {"gzip"}, "Content-Md5": {"eA=="}}},

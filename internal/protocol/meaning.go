@@ -15,8 +15,8 @@ const (
 	Unknown                    // the outcome is unknown
 )
 
-// Answers are a service's settings about the meaning of its answers.
-type Answers struct {
+// ResponseRules are a service's settings about the meaning of its answers.
+type ResponseRules struct {
 	Recorded, NotRecorded []int // Recorded statuses mean Final, NotRecorded ones NothingDone
 	Unknown               []int // statuses that mean Unknown
 	Retry                 bool  // after an unknown outcome, a retry runs; if false, the key is blocked
@@ -38,8 +38,8 @@ func SaysOutcome(h http.Header) bool { return h.Get(OutcomeHeader) != "" }
 // a form that was accepted.
 var redirects = []int{http.StatusTemporaryRedirect, http.StatusPermanentRedirect, http.StatusMisdirectedRequest}
 
-// StatusMistake says what is wrong with a status in one of the lists of Answers, or "".
-func StatusMistake(status int) string {
+// WhyBadStatus says what is wrong with a status in one of the lists of ResponseRules, or "".
+func WhyBadStatus(status int) string {
 	if status < 300 || status > 599 {
 		return "use statuses from 300 to 599: lower ones are always recorded"
 	}
@@ -49,7 +49,7 @@ func StatusMistake(status int) string {
 // MeaningOf returns the meaning of an answer. Most are final: a 201, and also a 402 or a 500. After
 // a 429, say, nothing was done, and a retry runs. OutcomeHeader takes precedence, and then the
 // service's settings.
-func (a Answers) MeaningOf(status int, h http.Header) Meaning {
+func (a ResponseRules) MeaningOf(status int, h http.Header) Meaning {
 	switch {
 	case saysNone(h):
 		return NothingDone
@@ -83,7 +83,7 @@ func (a Answers) MeaningOf(status int, h http.Header) Meaning {
 // MayHaveRunAnyway reports whether the work may have been done although the answer means
 // NothingDone, as after a 500 with Retry. The key is then flagged "may have run" when it is released.
 // A retry still runs, but the key cannot be cancelled, and its purchase still counts (fsm/mark.go).
-func (a Answers) MayHaveRunAnyway(status int, h http.Header) bool {
+func (a ResponseRules) MayHaveRunAnyway(status int, h http.Header) bool {
 	return a.Retry && status >= http.StatusInternalServerError && !saysNone(h)
 }
 
@@ -94,7 +94,7 @@ const MayHaveRunHeader = "Onced-May-Have-Run"
 // Annotate sets MayHaveRunHeader in a 4xx if an earlier attempt may have done the work. Say attempt 1
 // charges and dies, and attempt 2 gets 400 "the cart is empty". Without the header that would look
 // like a declined card, and the client would pay again with a new key.
-func (a Answers) Annotate(status int, h http.Header) {
+func (a ResponseRules) Annotate(status int, h http.Header) {
 	if a.MayHaveRun && status/100 == 4 {
 		h.Set(MayHaveRunHeader, "true")
 	}
@@ -103,7 +103,7 @@ func (a Answers) Annotate(status int, h http.Header) {
 // MeaningOfOutcome is MeaningOf for settling: the service was asked what became of a request, and has
 // named the status of its answer. The list Unknown does not apply. With 500 in that list, we would
 // ask again and again, and hear 500 each time.
-func (a Answers) MeaningOfOutcome(status int, h http.Header) Meaning {
+func (a ResponseRules) MeaningOfOutcome(status int, h http.Header) Meaning {
 	a.Unknown = nil
 	return a.MeaningOf(status, h)
 }

@@ -49,7 +49,7 @@ var (
 	Completed = &Problem{Slug: "completed", Title: "The request has already completed", Status: http.StatusConflict,
 		Detail: "the request has run, and cannot be cancelled: send it again, with the same key, to get its recorded response"}
 	// Cancelled and SameRequest are never sent. Package fsm records such answers with its own text,
-	// and Answer.Refusal recognises them by comparing with these.
+	// and Response.Refusal recognises them by comparing with these.
 	Cancelled       = &Problem{Slug: "cancelled", Title: "The request was cancelled", Status: http.StatusConflict}
 	SameRequest     = &Problem{Slug: "same-request", Title: "The same purchase was made under another key", Status: http.StatusConflict}
 	ResponseNotKept = &Problem{Slug: "response-not-kept", Title: "The response was not kept", Status: http.StatusGone,

@@ -214,7 +214,7 @@ func SendCancelled(w http.ResponseWriter, sent string, left time.Duration, pages
 	pages.Allow(h)
 	h.Set(KeyHeader, sent)
 	h.Set("Content-Type", "application/json")
-	(&Answer{Left: left}).SetReplayHeaders(h)
+	(&Response{Left: left}).SetReplayHeaders(h)
 	_, _ = w.Write([]byte(`{"state":"cancelled"}` + "\n")) // the client may have disconnected
 }
 

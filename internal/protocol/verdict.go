@@ -16,7 +16,7 @@ const MarkNamesNoStatus = "the mark Onced-Ledger: 1 names no status, and no long
 // earlier requests, so every gateway reaches the same verdict.
 type Facts struct {
 	// The route, and the key's record.
-	Answers
+	ResponseRules
 	Settles        bool // the route has outcome checks
 	DeclaresLedger bool // all its requests go through the ledger, so a missing row proves that nothing was done
 	Payment        bool // it has the preset payment
@@ -112,7 +112,7 @@ func Decide(f Facts) Verdict {
 	case mark == "408": // whatever an error handler has made of the status
 		return Block
 	case marked && (!f.Settles || markCounts(mark, f.Status, f.Header)): // the ledger knows better than the route's lists of statuses
-		verdict := verdictOf[Answers{}.MeaningOf(f.Status, f.Header)]
+		verdict := verdictOf[ResponseRules{}.MeaningOf(f.Status, f.Header)]
 		if verdict == Record && hidesDecline(mark, f.Status, f.Header) {
 			return RecordNoPurchase
 		}
@@ -211,5 +211,5 @@ func hidesDecline(mark string, status int, h http.Header) bool {
 
 // ledgerStores reports whether onced_answer in ledger.sql accepts a status: a final one below 500.
 func ledgerStores(status int) bool {
-	return status >= http.StatusOK && status < http.StatusInternalServerError && Answers{}.MeaningOf(status, nil) == Final
+	return status >= http.StatusOK && status < http.StatusInternalServerError && ResponseRules{}.MeaningOf(status, nil) == Final
 }

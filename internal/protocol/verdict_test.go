@@ -46,8 +46,8 @@ func responses() iter.Seq[Facts] {
 	}
 	return func(yield func(Facts) bool) {
 		for _, status := range allStatuses {
-			lists := []Answers{{}, {Recorded: []int{status}}, {NotRecorded: []int{status}}, {Unknown: []int{status}}}
-			if StatusMistake(status) != "" {
+			lists := []ResponseRules{{}, {Recorded: []int{status}}, {NotRecorded: []int{status}}, {Unknown: []int{status}}}
+			if WhyBadStatus(status) != "" {
 				lists = lists[:1]
 			}
 			for _, answers := range lists {
@@ -55,7 +55,7 @@ func responses() iter.Seq[Facts] {
 					for bits := range 1 << 7 {
 						bit := func(n int) bool { return bits>>n&1 == 1 }
 						answers.Retry, answers.MayHaveRun = bit(0), bit(1)
-						f := Facts{Answers: answers, Status: status, Header: h, Settles: bit(2), DeclaresLedger: bit(3), Payment: bit(4), Identified: bit(5), Looped: bit(6)}
+						f := Facts{ResponseRules: answers, Status: status, Header: h, Settles: bit(2), DeclaresLedger: bit(3), Payment: bit(4), Identified: bit(5), Looped: bit(6)}
 						possible := (f.Settles || !f.DeclaresLedger) && (!f.Looped || status == 508 && h[LedgerHeader] == nil)
 						if possible && !yield(f) {
 							return
@@ -105,10 +105,10 @@ func byTheTables(f Facts) (_ Verdict, verified bool) {
 		return Release, false
 	case mark == "408":
 		return Block, false
-	case counts && mark == "400" && f.Status < 400 && Answers{}.MeaningOf(f.Status, f.Header) == Final:
+	case counts && mark == "400" && f.Status < 400 && ResponseRules{}.MeaningOf(f.Status, f.Header) == Final:
 		return RecordNoPurchase, false
 	case counts, mark != "" && !f.Settles:
-		return verdictOf[Answers{}.MeaningOf(f.Status, f.Header)], false
+		return verdictOf[ResponseRules{}.MeaningOf(f.Status, f.Header)], false
 	case !f.Settles, f.Header.Get(OutcomeHeader) != "", plain == Block:
 		return plain, false
 	case mark == "" && f.Status < 300:
