@@ -39,14 +39,14 @@ func (n *Node) Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error
 		return o, err
 	}
 	// A node that is cut off gives up early, so that the caller can try another. But the release of an
-	// undelivered grant (Unanswered) has no caller who could.
-	if !c.Unanswered {
+	// undelivered grant (Undelivered) has no caller who could.
+	if !c.Undelivered {
 		var stop func()
 		ctx, stop = n.committer.untilCutOff(ctx)
 		defer stop()
 	}
 	r, err := n.committer.commit(ctx, c)
-	if c.Unanswered && errors.Is(err, ErrUnavailable) {
+	if c.Undelivered && errors.Is(err, ErrUnavailable) {
 		n.committer.keepReleasing(fsm.Key{Namespace: c.Namespace, Key: c.Key}, c.Fence)
 	}
 	if c.Withdraws() && r.Outcome.GetCode() == fsm.Code_OK {
@@ -272,7 +272,7 @@ func (cm *committer) awaitAllApplied(ctx context.Context) (behind []string, _ er
 // Meanwhile the client may repeat its claim at another node, with the same attempt id. It then gets
 // the same grant and runs, so the grant must stay. The order in the log decides this race:
 //
-//	c, repeat, RELEASE   the repeat marks the grant as received (Answered), so our RELEASE is refused
+//	c, repeat, RELEASE   the repeat marks the grant as received (Delivered), so our RELEASE is refused
 //	c, RELEASE, repeat   the key is free, and the repeat gets a new grant
 //	repeat, c            the record has the request id that the other node made up, so we leave it alone
 func (cm *committer) abandon(c *fsm.Command, cause error) {
@@ -302,7 +302,7 @@ func (cm *committer) releaseUnused(requestID []byte, place fsm.Key) bool {
 	}
 	rec := r.Outcome.Record
 	ours := r.Outcome.Code == fsm.Code_OK && string(rec.GetRequestId()) == string(requestID)
-	used := rec.GetState() == fsm.State_COMPLETED || rec.GetAnswered() || rec.GetFailed() // a client has received the grant
+	used := rec.GetState() == fsm.State_COMPLETED || rec.GetDelivered() || rec.GetFailed() // a client has received the grant
 	if !ours || used {
 		return true
 	}
@@ -324,7 +324,7 @@ func (cm *committer) keepReleasing(place fsm.Key, fence uint64) {
 
 // releaseUndelivered is safe at any time: the state machine keeps a grant that a client has received.
 func (cm *committer) releaseUndelivered(place fsm.Key, fence uint64) error {
-	_, err := cm.commit(cm.context, &fsm.Command{Kind: fsm.Kind_RELEASE, Namespace: place.Namespace, Key: place.Key, Fence: fence, Unanswered: true})
+	_, err := cm.commit(cm.context, &fsm.Command{Kind: fsm.Kind_RELEASE, Namespace: place.Namespace, Key: place.Key, Fence: fence, Undelivered: true})
 	return err
 }
 

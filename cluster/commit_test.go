@@ -234,7 +234,7 @@ func TestTheReleaseOfAnUndeliveredGrantOutlastsAnOutage(t *testing.T) {
 		c.stop(2)
 		eventually.True(t, "no leader, whose log would keep the release", func() bool { return c.nodes[0].Leadership().Leader == "" })
 		for key, fence := range fences {
-			release := &fsm.Command{Kind: fsm.Kind_RELEASE, Namespace: "default", Key: key, Fence: fence, Unanswered: true}
+			release := &fsm.Command{Kind: fsm.Kind_RELEASE, Namespace: "default", Key: key, Fence: fence, Undelivered: true}
 			if _, err := c.nodes[0].Propose(t.Context(), release); !errors.Is(err, ErrUnavailable) {
 				t.Fatalf("a release without a quorum: %v", err)
 			}
@@ -260,7 +260,7 @@ func TestWhatWasGivenUpIsReleasedIfNobodyHasIt(t *testing.T) {
 	}{
 		{"granted", &fsm.Outcome{Code: fsm.Code_OK, Record: &fsm.Record{State: fsm.State_CLAIMED, RequestId: own, Fence: 3}}, true},
 		{"lapsed", &fsm.Outcome{Code: fsm.Code_OK, Record: &fsm.Record{State: fsm.State_UNKNOWN, RequestId: own, Fence: 3}}, true},
-		{"granted to the attempt again", &fsm.Outcome{Code: fsm.Code_OK, Record: &fsm.Record{State: fsm.State_CLAIMED, RequestId: own, Answered: true}}, false},
+		{"granted to the attempt again", &fsm.Outcome{Code: fsm.Code_OK, Record: &fsm.Record{State: fsm.State_CLAIMED, RequestId: own, Delivered: true}}, false},
 		{"failed", &fsm.Outcome{Code: fsm.Code_OK, Record: &fsm.Record{State: fsm.State_UNKNOWN, RequestId: own, Failed: true}}, false},
 		{"completed", &fsm.Outcome{Code: fsm.Code_OK, Record: &fsm.Record{State: fsm.State_COMPLETED, RequestId: own}}, false},
 		{"another's", &fsm.Outcome{Code: fsm.Code_OK, Record: &fsm.Record{State: fsm.State_CLAIMED, RequestId: []byte("another's")}}, false},
@@ -281,7 +281,7 @@ func TestWhatWasGivenUpIsReleasedIfNobodyHasIt(t *testing.T) {
 				return
 			}
 			release := new(fsm.Command)
-			if err := release.UnmarshalVT(commands[1]); err != nil || release.Kind != fsm.Kind_RELEASE || release.Fence != 3 || !release.Unanswered {
+			if err := release.UnmarshalVT(commands[1]); err != nil || release.Kind != fsm.Kind_RELEASE || release.Fence != 3 || !release.Undelivered {
 				t.Errorf("%s: what follows the read is %v (%v)", c.name, release, err)
 			}
 		})

@@ -55,7 +55,7 @@ func TestBlockedKeysOfAllNamespacesAreListedInOrder(t *testing.T) {
 	r.do(expire(9))
 	r.wantBlocked(Key{}, 9, all...)
 	r.do(release(1, namespace("ab"), key("k1")))
-	r.do(command(Kind_COMPLETE, "c", []change{fenced(2), answering("done"), namespace("a"), key("k2")}))
+	r.do(command(Kind_COMPLETE, "c", []change{fenced(2), responding("done"), namespace("a"), key("k2")}))
 	r.wantBlocked(Key{}, 9, all[1], all[3])
 	r.at(11_000) // when they have expired, swept or not
 	r.do(&Command{Kind: Kind_READ})

@@ -9,7 +9,7 @@ import (
 // of the cases: for example, a key that is reused for another request gives KEY_REUSED, also while
 // the first request is in flight.
 //
-// A node that gets no answer sends its command again, with the same request id. That is a "copy".
+// A node that gets no response sends its command again, with the same request id. That is a "copy".
 // Two checks can still refuse a new grant: grantUnlessOtherToken if the request may have run under
 // another access token (subject.go), and grantUnlessDuplicate if it repeats a purchase (same.go).
 func (t *transaction) claim(s slot, c *Command) (*Outcome, error) {
@@ -22,7 +22,7 @@ func (t *transaction) claim(s slot, c *Command) (*Outcome, error) {
 		return &Outcome{Code: Code_OUTDATED}, nil
 	case rec == nil:
 		return t.grantUnlessOtherToken(s, c, t.grantUnlessDuplicate)
-	case rec.ReusedBy(c) && !rec.freeFor(c): // a released key may be free for another request (mark.go)
+	case rec.ReusedBy(c) && !rec.freeFor(c): // a released key may be free for another request (mayberan.go)
 		return rec.RefuseReuse(c), nil
 	case rec.State == State_COMPLETED:
 		return t.claimCompleted(s, c)
@@ -36,11 +36,11 @@ func (t *transaction) claim(s slot, c *Command) (*Outcome, error) {
 	case rec.OnLapse == OnLapse_RETRY:
 		return t.grantUnlessOtherToken(s, c, t.takeOver)
 	// A copy shows that its node never got the grant. So the work has not begun, and may be granted again.
-	// But Answered and Failed prove that the client got the grant another way, such as by grantAgain.
-	case isCopy && !rec.Failed && !rec.Answered:
+	// But Delivered and Failed prove that the client got the grant another way, such as by grantAgain.
+	case isCopy && !rec.Failed && !rec.Delivered:
 		return t.grantUnlessOtherToken(s, c, t.takeOver)
 	}
-	return t.answerUnknown(s)
+	return t.reportUnknown(s)
 }
 
 func (t *transaction) takeOver(s slot, c *Command) (*Outcome, error) {
@@ -80,7 +80,7 @@ func (x *Outcome) ReuseReason() string {
 // outcomes of an entry in memory at once, and a thousand of them may be about the same response.
 const smallResponse = 4 << 10
 
-// replay returns the record, with its response if that is small. Otherwise the node that answers
+// replay returns the record, with its response if that is small. Otherwise the node that responds
 // the request looks the response up.
 func (t *transaction) replay(s slot) (*Outcome, error) {
 	o := &Outcome{Code: Code_REPLAY, Record: s.rec}
@@ -91,19 +91,19 @@ func (t *transaction) replay(s slot) (*Outcome, error) {
 	return o, fillBody(t.batch, s.namespace, s.rec)
 }
 
-// grantAgain answers a claim of the attempt that holds the key already. Its client has lost the first
-// answer, and sends another request with the same attempt id.
+// grantAgain handles a claim of the attempt that holds the key already. Its client has lost the first
+// response, and sends another request with the same attempt id.
 func (t *transaction) grantAgain(s slot) (*Outcome, error) {
 	o := &Outcome{Code: Code_GRANTED, Record: s.rec, Repeated: true}
-	if s.rec.Answered {
+	if s.rec.Delivered {
 		return o, nil
 	}
-	s.rec.Answered = true
+	s.rec.Delivered = true
 	return o, t.save(s)
 }
 
-// answerUnknown answers that the outcome is unknown. If the lease has just expired, it records that.
-func (t *transaction) answerUnknown(s slot) (*Outcome, error) {
+// reportUnknown reports that the outcome is unknown. If the lease has just expired, it records that.
+func (t *transaction) reportUnknown(s slot) (*Outcome, error) {
 	o := &Outcome{Code: Code_OUTCOME_UNKNOWN, Record: s.rec}
 	if s.rec.State == State_UNKNOWN {
 		return o, nil
@@ -113,7 +113,7 @@ func (t *transaction) answerUnknown(s slot) (*Outcome, error) {
 }
 
 // grant returns the record of a claim that is granted to c. old is the one that it replaces, or nil.
-// fsm.proto explains each field. Marked says that an earlier attempt may have run (mark.go).
+// fsm.proto explains each field. MaybeRan says that an earlier attempt may have run (mayberan.go).
 func (t *transaction) grant(c *Command, old *Record) *Record {
 	rec := &Record{
 		State:             State_CLAIMED,
@@ -136,7 +136,7 @@ func (t *transaction) grant(c *Command, old *Record) *Record {
 		rec.Attempt = old.Attempt + 1
 		rec.CreatedAt = old.CreatedAt
 		rec.Purchase = old.Purchase
-		rec.Marked = t.meta.FeatureLevel >= CallerLevel && (old.Marked || old.OnLapse == OnLapse_RETRY)
+		rec.MaybeRan = t.meta.FeatureLevel >= CallerLevel && (old.MaybeRan || old.OnLapse == OnLapse_RETRY)
 	}
 	if rec.Purchase == nil && len(c.Same.GetPurchase()) > 0 {
 		rec.Purchase = &Purchase{Id: c.Same.Purchase, Fence: rec.Fence}
@@ -157,7 +157,7 @@ func (t *transaction) nextFence() uint64 {
 //
 // In 0.1.0, "Bearer t" and "bearer  t" gave two namespaces. From SpellingLevel on (level.go) they
 // give one. A gateway that has not yet learned of the level would still use the old namespace, and
-// the request could run twice. So claim answers it OUTDATED, and it claims again by the new rules.
+// the request could run twice. So claim returns OUTDATED, and the sender claims again by the new rules.
 func (t *transaction) withRequestRecord(c *Command, apply func(slot, *Command) (*Outcome, error)) (*Outcome, error) {
 	namespace := cmp.Or(c.FormerNamespace, c.Namespace)
 	s, err := t.slot(namespace, c.Key)

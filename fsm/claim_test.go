@@ -16,7 +16,7 @@ func TestClaim(t *testing.T) {
 			{0, claim("A"), first},
 			{0, claim("B", namespace("ns2")), "GRANTED claimed fence=2 attempt=1 lease@1000"},
 		}},
-		{"the same request is answered as the first time", []step{
+		{"the same request gets the same outcome as the first time", []step{
 			{0, claim("A"), first},
 			{10, claim("A"), first},
 		}},
@@ -205,7 +205,7 @@ func TestAClaimIsMadeByTheRulesOfTheLevel(t *testing.T) {
 			{0, raise, "OK"},
 			{1, byLevel2("C"), "IN_FLIGHT former claimed fence=1 attempt=1 lease@1000"},
 			{1, byLevel2("C", fingerprint("other")), "KEY_REUSED former other-fingerprint"},
-			{2, command(Kind_COMPLETE, "c", []change{in, fenced(1), answering("done")}), "OK completed fence=1 attempt=1 ends@10002 200:done"},
+			{2, command(Kind_COMPLETE, "c", []change{in, fenced(1), responding("done")}), "OK completed fence=1 attempt=1 ends@10002 200:done"},
 			{3, byLevel2("C"), "REPLAY former completed fence=1 attempt=1 ends@10002 200:done"},
 		}},
 		{"a takeover stays where the claim was", []step{

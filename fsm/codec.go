@@ -13,11 +13,11 @@ import (
 // This file encodes and decodes the entries of the raft log. A node stops if an entry is corrupt, or
 // has something that it does not know.
 
-// ErrUndecodable marks a log entry that this binary does not understand. The node must stop: if it
+// ErrUndecodable is the error for a log entry that this binary does not understand. The node must stop: if it
 // skipped the entry, its state would differ from that of its peers, and nobody would notice.
 var ErrUndecodable = errors.New("entry cannot be decoded")
 
-// ErrCorruptEntry marks a log entry that does not match its checksum. The node must stop. It is not
+// ErrCorruptEntry is the error for a log entry that does not match its checksum. The node must stop. It is not
 // ErrCorrupt, because the store is intact, and a restart may read or receive a good copy of the entry.
 var ErrCorruptEntry = errors.New("log entry is corrupt")
 

@@ -1,6 +1,6 @@
 package fsm
 
-// A node that gets no answer sends its command again, with the same request id. That is a "copy".
+// A node that gets no response sends its command again, with the same request id. That is a "copy".
 // Most commands see from the state that they were applied before. For the others, tableDone has an
 // entry (Done) under the request id, with the outcome.
 
@@ -29,8 +29,8 @@ func (t *transaction) mustRemember(c *Command) bool {
 // applyOnce applies c, unless another copy succeeded within doneTTL. Then it returns the outcome of
 // that copy, which is a plain OK. A copy that failed is not remembered.
 //
-// For example, a node sends the command that creates a token, and gets no answer. Another operator
-// revokes the token. The node sends the command again: it is answered OK, and the token stays
+// For example, a node sends the command that creates a token, and gets no response. Another operator
+// revokes the token. The node sends the command again: it gets OK, and the token stays
 // revoked.
 func (t *transaction) applyOnce(c *Command) (*Outcome, error) {
 	key := appendDoneKey(nil, c.RequestId)

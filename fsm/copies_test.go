@@ -7,7 +7,7 @@ import (
 )
 
 // A command is applied. Another one undoes what it did. Then a copy of the first one comes, which
-// its sender sent because it got no answer.
+// its sender sent because it got no response.
 func TestACopyHasNoEffectAfterALaterCommand(t *testing.T) {
 	third := func(kind Kind) *Command {
 		return &Command{Kind: kind, Nodes: []*Node{node("n3", "c", 'C')}}

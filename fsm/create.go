@@ -19,11 +19,11 @@ func (t *transaction) create(c *Command) (*Outcome, error) {
 	case s.rec.ReusedBy(c): // with other data, or through another API
 		return s.rec.RefuseReuse(c), nil
 	case s.rec.State != State_COMPLETED: // it stands in for a lost record (salvage.go)
-		return t.answerUnknown(s)
+		return t.reportUnknown(s)
 	case !bytes.Equal(s.rec.RequestId, c.RequestId): // a client's retry
 		return t.replay(s)
 	}
-	// c itself made this record: its node got no answer, and sent the command again.
+	// c itself made this record: its node got no response, and sent the command again.
 	return &Outcome{Code: Code_CREATED, Record: s.rec}, fillBody(t.batch, c.Namespace, s.rec)
 }
 

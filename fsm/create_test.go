@@ -21,7 +21,7 @@ func TestCreate(t *testing.T) {
 		return "CREATED completed fence=" + itoa(fence) + " attempt=1 ends@" + itoa(at+10_000) + " 409:" + duplicateBody("id1")
 	}
 	for _, s := range []script{
-		{"the same request is answered as the first time", []step{{0, create("A", "id1", email), first}, {9, create("A", "id1", email), first}}},
+		{"the same request gets the same outcome as the first time", []step{{0, create("A", "id1", email), first}, {9, create("A", "id1", email), first}}},
 		{"another request gets a replay of the same", []step{
 			{0, create("A", "id1", email), first},
 			{9, create("B", "id2", email), `REPLAY completed fence=1 attempt=1 ends@10000 201:{"id":"id1"}`},

@@ -74,7 +74,7 @@ const (
 	Kind_CREATE_TOKEN Kind = 15
 	Kind_ROTATE_TOKEN Kind = 16
 	Kind_REVOKE_TOKEN Kind = 17
-	// From level 2 on: NOTE stores what the service last answered when it was asked for the outcome
+	// From level 2 on: NOTE stores the service's response to the last outcome check
 	// of a claim.
 	Kind_NOTE Kind = 18
 	// From level 5 on: CANCEL keeps the request of a key from running until the ttl ends, unless it
@@ -1607,7 +1607,7 @@ func (x *SubjectEntry) GetOthers() uint64 {
 	return 0
 }
 
-// Note is what the service last answered when it was asked for the outcome of a claim.
+// Note is the service's response to the last outcome check of a claim.
 type Note struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
 	Text          string                 `protobuf:"bytes,1,opt,name=text,proto3" json:"text,omitempty"`
@@ -1781,9 +1781,9 @@ type Command struct {
 	// The raft term in which this copy was sent. In an entry of another term the command changes
 	// nothing. So copies take effect in the order in which they were sent. 0: any term.
 	Term uint64 `protobuf:"varint,23,opt,name=term,proto3" json:"term,omitempty"`
-	// RELEASE: only if no holder is known to have received the grant: the record is neither answered
+	// RELEASE: only if no holder is known to have received the grant: the record is neither delivered
 	// nor failed.
-	Unanswered bool `protobuf:"varint,24,opt,name=unanswered,proto3" json:"unanswered,omitempty"`
+	Undelivered bool `protobuf:"varint,24,opt,name=undelivered,proto3" json:"undelivered,omitempty"`
 	// CLAIM and CANCEL, from level 2 on: the namespace that the request had below level 2, or with an
 	// earlier configuration of the gateway. If it has a record, the command is about that one.
 	FormerNamespace string `protobuf:"bytes,25,opt,name=former_namespace,json=formerNamespace,proto3" json:"former_namespace,omitempty"`
@@ -1792,7 +1792,7 @@ type Command struct {
 	Token *Token `protobuf:"bytes,26,opt,name=token,proto3" json:"token,omitempty"`
 	// CLAIM, from level 2 on. NOTE, from level 7 on: an operator requests an outcome check (ask.go).
 	Origin *Origin `protobuf:"bytes,27,opt,name=origin,proto3" json:"origin,omitempty"`
-	// NOTE: the service's answer, in a few words.
+	// NOTE: the service's response, in a few words.
 	Note string `protobuf:"bytes,28,opt,name=note,proto3" json:"note,omitempty"`
 	// CLAIM, from level 5 on.
 	Same *Same `protobuf:"bytes,29,opt,name=same,proto3" json:"same,omitempty"`
@@ -2009,9 +2009,9 @@ func (x *Command) GetTerm() uint64 {
 	return 0
 }
 
-func (x *Command) GetUnanswered() bool {
+func (x *Command) GetUndelivered() bool {
 	if x != nil {
-		return x.Unanswered
+		return x.Undelivered
 	}
 	return false
 }
@@ -2209,16 +2209,16 @@ type Record struct {
 	// The grant has certainly reached a holder: it was renewed, or another request of the same
 	// attempt got it too. Once the lease has expired, a copy of the first request is granted the key
 	// again only if this is false.
-	Answered bool `protobuf:"varint,18,opt,name=answered,proto3" json:"answered,omitempty"`
+	Delivered bool `protobuf:"varint,18,opt,name=delivered,proto3" json:"delivered,omitempty"`
 	// Neither is set once the record is completed.
 	Origin *Origin `protobuf:"bytes,19,opt,name=origin,proto3" json:"origin,omitempty"`
 	Note   *Note   `protobuf:"bytes,20,opt,name=note,proto3" json:"note,omitempty"`
 	// From level 5 on, for a claim with Same.
 	Purchase *Purchase `protobuf:"bytes,21,opt,name=purchase,proto3" json:"purchase,omitempty"`
 	Withheld Withheld  `protobuf:"varint,22,opt,name=withheld,proto3,enum=onced.fsm.v1.Withheld" json:"withheld,omitempty"`
-	// From level 6 on: the key is marked "may have run". mark.go has the rules.
-	Marked bool `protobuf:"varint,23,opt,name=marked,proto3" json:"marked,omitempty"`
-	// The last claim of a marked key was released. The record only stays for the mark.
+	// From level 6 on: an earlier attempt may have run. mayberan.go has the rules.
+	MaybeRan bool `protobuf:"varint,23,opt,name=maybe_ran,json=maybeRan,proto3" json:"maybe_ran,omitempty"`
+	// The last claim was released. The record only stays because of maybe_ran.
 	Released bool `protobuf:"varint,24,opt,name=released,proto3" json:"released,omitempty"`
 	// From level 6 on, for a claim with a Subject.
 	Subject *Subject `protobuf:"bytes,25,opt,name=subject,proto3" json:"subject,omitempty"`
@@ -2377,9 +2377,9 @@ func (x *Record) GetFailed() bool {
 	return false
 }
 
-func (x *Record) GetAnswered() bool {
+func (x *Record) GetDelivered() bool {
 	if x != nil {
-		return x.Answered
+		return x.Delivered
 	}
 	return false
 }
@@ -2412,9 +2412,9 @@ func (x *Record) GetWithheld() Withheld {
 	return Withheld_NOT_WITHHELD
 }
 
-func (x *Record) GetMarked() bool {
+func (x *Record) GetMaybeRan() bool {
 	if x != nil {
-		return x.Marked
+		return x.MaybeRan
 	}
 	return false
 }
@@ -3125,7 +3125,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\bpurchase\x18\x01 \x01(\fR\bpurchase\x12\x16\n" +
 	"\x06within\x18\x02 \x01(\x03R\x06within\x12\x16\n" +
 	"\x06refuse\x18\x03 \x01(\bR\x06refuse\x12\x14\n" +
-	"\x05allow\x18\x04 \x01(\tR\x05allow\"\x92\n" +
+	"\x05allow\x18\x04 \x01(\tR\x05allow\"\x94\n" +
 	"\n" +
 	"\aCommand\x12&\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x12.onced.fsm.v1.KindR\x04kind\x12\x1d\n" +
@@ -3154,10 +3154,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\n" +
 	"cluster_id\x18\x14 \x01(\fR\tclusterId\x12(\n" +
 	"\x05nodes\x18\x15 \x03(\v2\x12.onced.fsm.v1.NodeR\x05nodes\x12\x12\n" +
-	"\x04term\x18\x17 \x01(\x04R\x04term\x12\x1e\n" +
-	"\n" +
-	"unanswered\x18\x18 \x01(\bR\n" +
-	"unanswered\x12)\n" +
+	"\x04term\x18\x17 \x01(\x04R\x04term\x12 \n" +
+	"\vundelivered\x18\x18 \x01(\bR\vundelivered\x12)\n" +
 	"\x10former_namespace\x18\x19 \x01(\tR\x0fformerNamespace\x12)\n" +
 	"\x05token\x18\x1a \x01(\v2\x13.onced.fsm.v1.TokenR\x05token\x12,\n" +
 	"\x06origin\x18\x1b \x01(\v2\x14.onced.fsm.v1.OriginR\x06origin\x12\x12\n" +
@@ -3177,7 +3175,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05erase\x18' \x01(\bR\x05eraseJ\x04\b\x16\x10\x17\"7\n" +
 	"\x05Entry\x12\x12\n" +
 	"\x04time\x18\x01 \x01(\x03R\x04time\x12\x1a\n" +
-	"\bcommands\x18\x02 \x03(\fR\bcommands\"\xb4\a\n" +
+	"\bcommands\x18\x02 \x03(\fR\bcommands\"\xbb\a\n" +
 	"\x06Record\x12)\n" +
 	"\x05state\x18\x01 \x01(\x0e2\x13.onced.fsm.v1.StateR\x05state\x12/\n" +
 	"\asurface\x18\x02 \x01(\x0e2\x15.onced.fsm.v1.SurfaceR\asurface\x12 \n" +
@@ -3201,13 +3199,13 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\bresponse\x18\x0f \x01(\v2\x16.onced.fsm.v1.ResponseR\bresponse\x12\x1f\n" +
 	"\vresource_id\x18\x10 \x01(\tR\n" +
 	"resourceId\x12\x16\n" +
-	"\x06failed\x18\x11 \x01(\bR\x06failed\x12\x1a\n" +
-	"\banswered\x18\x12 \x01(\bR\banswered\x12,\n" +
+	"\x06failed\x18\x11 \x01(\bR\x06failed\x12\x1c\n" +
+	"\tdelivered\x18\x12 \x01(\bR\tdelivered\x12,\n" +
 	"\x06origin\x18\x13 \x01(\v2\x14.onced.fsm.v1.OriginR\x06origin\x12&\n" +
 	"\x04note\x18\x14 \x01(\v2\x12.onced.fsm.v1.NoteR\x04note\x122\n" +
 	"\bpurchase\x18\x15 \x01(\v2\x16.onced.fsm.v1.PurchaseR\bpurchase\x122\n" +
-	"\bwithheld\x18\x16 \x01(\x0e2\x16.onced.fsm.v1.WithheldR\bwithheld\x12\x16\n" +
-	"\x06marked\x18\x17 \x01(\bR\x06marked\x12\x1a\n" +
+	"\bwithheld\x18\x16 \x01(\x0e2\x16.onced.fsm.v1.WithheldR\bwithheld\x12\x1b\n" +
+	"\tmaybe_ran\x18\x17 \x01(\bR\bmaybeRan\x12\x1a\n" +
 	"\breleased\x18\x18 \x01(\bR\breleased\x12/\n" +
 	"\asubject\x18\x19 \x01(\v2\x15.onced.fsm.v1.SubjectR\asubject\x12-\n" +
 	"\x12former_fingerprint\x18\x1a \x01(\fR\x11formerFingerprint\"I\n" +

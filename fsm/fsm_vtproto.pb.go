@@ -1149,9 +1149,9 @@ func (m *Command) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i--
 		dAtA[i] = 0xca
 	}
-	if m.Unanswered {
+	if m.Undelivered {
 		i--
-		if m.Unanswered {
+		if m.Undelivered {
 			dAtA[i] = 1
 		} else {
 			dAtA[i] = 0
@@ -1441,9 +1441,9 @@ func (m *Record) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i--
 		dAtA[i] = 0xc0
 	}
-	if m.Marked {
+	if m.MaybeRan {
 		i--
-		if m.Marked {
+		if m.MaybeRan {
 			dAtA[i] = 1
 		} else {
 			dAtA[i] = 0
@@ -1496,9 +1496,9 @@ func (m *Record) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i--
 		dAtA[i] = 0x9a
 	}
-	if m.Answered {
+	if m.Delivered {
 		i--
-		if m.Answered {
+		if m.Delivered {
 			dAtA[i] = 1
 		} else {
 			dAtA[i] = 0
@@ -2595,7 +2595,7 @@ func (m *Command) SizeVT() (n int) {
 	if m.Term != 0 {
 		n += 2 + protohelpers.SizeOfVarint(uint64(m.Term))
 	}
-	if m.Unanswered {
+	if m.Undelivered {
 		n += 3
 	}
 	l = len(m.FormerNamespace)
@@ -2742,7 +2742,7 @@ func (m *Record) SizeVT() (n int) {
 	if m.Failed {
 		n += 3
 	}
-	if m.Answered {
+	if m.Delivered {
 		n += 3
 	}
 	if m.Origin != nil {
@@ -2760,7 +2760,7 @@ func (m *Record) SizeVT() (n int) {
 	if m.Withheld != 0 {
 		n += 2 + protohelpers.SizeOfVarint(uint64(m.Withheld))
 	}
-	if m.Marked {
+	if m.MaybeRan {
 		n += 3
 	}
 	if m.Released {
@@ -6186,7 +6186,7 @@ func (m *Command) unmarshalVTDepth(dAtA []byte, dEpTh int) error {
 			}
 		case 24:
 			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Unanswered", wireType)
+				return fmt.Errorf("proto: wrong wireType = %d for field Undelivered", wireType)
 			}
 			var v int
 			for shift := uint(0); ; shift += 7 {
@@ -6203,7 +6203,7 @@ func (m *Command) unmarshalVTDepth(dAtA []byte, dEpTh int) error {
 					break
 				}
 			}
-			m.Unanswered = bool(v != 0)
+			m.Undelivered = bool(v != 0)
 		case 25:
 			if wireType != 2 {
 				return fmt.Errorf("proto: wrong wireType = %d for field FormerNamespace", wireType)
@@ -7212,7 +7212,7 @@ func (m *Record) unmarshalVTDepth(dAtA []byte, dEpTh int) error {
 			m.Failed = bool(v != 0)
 		case 18:
 			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Answered", wireType)
+				return fmt.Errorf("proto: wrong wireType = %d for field Delivered", wireType)
 			}
 			var v int
 			for shift := uint(0); ; shift += 7 {
@@ -7229,7 +7229,7 @@ func (m *Record) unmarshalVTDepth(dAtA []byte, dEpTh int) error {
 					break
 				}
 			}
-			m.Answered = bool(v != 0)
+			m.Delivered = bool(v != 0)
 		case 19:
 			if wireType != 2 {
 				return fmt.Errorf("proto: wrong wireType = %d for field Origin", wireType)
@@ -7359,7 +7359,7 @@ func (m *Record) unmarshalVTDepth(dAtA []byte, dEpTh int) error {
 			}
 		case 23:
 			if wireType != 0 {
-				return fmt.Errorf("proto: wrong wireType = %d for field Marked", wireType)
+				return fmt.Errorf("proto: wrong wireType = %d for field MaybeRan", wireType)
 			}
 			var v int
 			for shift := uint(0); ; shift += 7 {
@@ -7376,7 +7376,7 @@ func (m *Record) unmarshalVTDepth(dAtA []byte, dEpTh int) error {
 					break
 				}
 			}
-			m.Marked = bool(v != 0)
+			m.MaybeRan = bool(v != 0)
 		case 24:
 			if wireType != 0 {
 				return fmt.Errorf("proto: wrong wireType = %d for field Released", wireType)

@@ -15,12 +15,12 @@ func TestHashIsAboveCompression(t *testing.T) {
 		r := newRig(t)
 		r.do(claim("A"))
 		r.do(create("B", "id", key("k2")))
-		answer := NewResponse(200, nil, body)
+		resp := NewResponse(200, nil, body)
 		if !compressed {
-			answer.Body, answer.Encoding = body, BodyEncoding_IDENTITY
+			resp.Body, resp.Encoding = body, BodyEncoding_IDENTITY
 		}
-		r.do(command(Kind_COMPLETE, "c", []change{fenced(1), func(c *Command) { c.Response = answer }}))
-		r.do(create("C", "id2", key("k3"), func(c *Command) { c.Response = answer }))
+		r.do(command(Kind_COMPLETE, "c", []change{fenced(1), func(c *Command) { c.Response = resp }}))
+		r.do(create("C", "id2", key("k3"), func(c *Command) { c.Response = resp }))
 		hashes[r.hash()] = true
 	}
 	if len(hashes) != 1 {

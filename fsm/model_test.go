@@ -23,18 +23,18 @@ type model struct {
 }
 
 type modelRecord struct {
-	state, request, attemptID, what, answer string
-	from, note                              string
-	purchase, sameAs, withheld              string // while it counts; a key; the code of a refusal
-	fence, firstFence                       uint64
-	createdAt, endedAt                      int64
-	attempt                                 int
-	ttl, lease, claimedFor, ends            int64
-	block, failed, answered                 bool
-	marked, released, tokenExpired          bool
-	subject                                 string
-	fingerprints                            []string // of all requests that have had the record
-	status                                  int32
+	state, request, attemptID, what, resp string
+	from, note                            string
+	purchase, sameAs, withheld            string // while it counts; a key; the code of a refusal
+	fence, firstFence                     uint64
+	createdAt, endedAt                    int64
+	attempt                               int
+	ttl, lease, claimedFor, ends          int64
+	block, failed, delivered              bool
+	maybeRan, released, tokenExpired      bool
+	subject                               string
+	fingerprints                          []string // of all requests that have had the record
+	status                                int32
 }
 
 func newModel() *model {
@@ -49,18 +49,18 @@ func (x *modelRecord) String() string {
 	if x.sameAs != "" {
 		same = " same-as=" + x.sameAs
 	}
-	if x.marked {
-		same += " marked"
+	if x.maybeRan {
+		same += " maybeRan"
 	}
 	s := fmt.Sprintf(" %s fence=%d attempt=%d", state, x.fence, x.attempt)
 	if x.state == "claimed" {
 		return s + fmt.Sprintf(" lease@%d", x.lease-start) + x.from + x.note + same
 	}
-	return s + fmt.Sprintf(" ends@%d", x.ends-start) + x.from + x.note + same + x.answer
+	return s + fmt.Sprintf(" ends@%d", x.ends-start) + x.from + x.note + same + x.resp
 }
 
 func (x *modelRecord) finish(now int64, r *Response) string {
-	x.state, x.failed, x.ends, x.answer = "completed", false, now+x.ttl, fmt.Sprintf(" %d:%s", r.Status, r.Body)
+	x.state, x.failed, x.ends, x.resp = "completed", false, now+x.ttl, fmt.Sprintf(" %d:%s", r.Status, r.Body)
 	x.from, x.note, x.endedAt, x.status, x.released = "", "", now, r.Status, false
 	if r.Status/100 == 4 && !x.mayHaveRun() {
 		x.purchase = ""
@@ -68,7 +68,7 @@ func (x *modelRecord) finish(now int64, r *Response) string {
 	return "OK" + x.String()
 }
 
-func (x *modelRecord) mayHaveRun() bool { return x.marked || x.attempt > 1 && !x.block }
+func (x *modelRecord) mayHaveRun() bool { return x.maybeRan || x.attempt > 1 && !x.block }
 
 // changed reports whether a request of the subject with this key counts in another place. A nil
 // fingerprint stands for any.
@@ -143,20 +143,20 @@ func (m *model) do(c *Command) string {
 			return "NOT_FOUND"
 		}
 		seen := *x
-		seen.answer = ""
+		seen.resp = ""
 		if x.lapsed(m.now) {
 			seen.state, seen.ends = "unknown", m.now+x.ttl
 		}
 		return "OK" + seen.String()
 	case Kind_RELEASE:
-		if c.Fence == 0 || c.Fence > m.fence || x != nil && x.fence == c.Fence && !x.released && (x.state == "completed" || c.Unanswered && (x.answered || x.failed)) {
+		if c.Fence == 0 || c.Fence > m.fence || x != nil && x.fence == c.Fence && !x.released && (x.state == "completed" || c.Undelivered && (x.delivered || x.failed)) {
 			return "STALE_FENCE"
 		}
 		switch {
 		case x == nil || x.fence != c.Fence || x.released:
-		case m.level >= CallerLevel && (c.MayHaveRun || x.mayHaveRun() || !x.block && !c.Unanswered && x.seenAt(m.now) == "unknown"):
+		case m.level >= CallerLevel && (c.MayHaveRun || x.mayHaveRun() || !x.block && !c.Undelivered && x.seenAt(m.now) == "unknown"):
 			m.write(&Command{Kind: Kind_FAIL}, place, x)
-			x.marked, x.released, x.block = true, true, false
+			x.maybeRan, x.released, x.block = true, true, false
 		case x.purchase != "" && x.mayHaveRun():
 			m.write(&Command{Kind: Kind_FAIL}, place, x)
 		default:
@@ -197,7 +197,7 @@ func (m *model) write(c *Command, place string, x *modelRecord) string {
 	}
 	switch {
 	case c.Kind == Kind_RENEW && stands:
-		x.lease, x.answered = max(x.lease, m.now+cmp.Or(c.Lease, x.claimedFor)), true
+		x.lease, x.delivered = max(x.lease, m.now+cmp.Or(c.Lease, x.claimedFor)), true
 		return "OK" + x.String()
 	case c.Kind == Kind_RENEW:
 		return "STALE_FENCE"
@@ -205,11 +205,11 @@ func (m *model) write(c *Command, place string, x *modelRecord) string {
 		return "IN_FLIGHT" + x.String()
 	case c.Kind == Kind_ERASE && x.state != "completed":
 		return "REFUSED the key has no response yet, and may get one when it is settled: settle it first"
-	case c.Kind == Kind_ERASE && m.resources[strings.TrimPrefix(x.answer, " 201:")] != "":
-		return "REFUSED the response is a resource of POST /create, so delete that first: DELETE /resources/" + strings.TrimPrefix(x.answer, " 201:")
+	case c.Kind == Kind_ERASE && m.resources[strings.TrimPrefix(x.resp, " 201:")] != "":
+		return "REFUSED the response is a resource of POST /create, so delete that first: DELETE /resources/" + strings.TrimPrefix(x.resp, " 201:")
 	case c.Kind == Kind_ERASE:
 		if x.withheld == "" {
-			x.answer = fmt.Sprintf(" %d:", x.status)
+			x.resp = fmt.Sprintf(" %d:", x.status)
 		}
 		return "OK" + x.String()
 	case c.Kind == Kind_FORGET && (c.Force || !stands), c.Kind == Kind_RESOLVE && c.Retry && !stands && x.state != "completed":
@@ -218,7 +218,7 @@ func (m *model) write(c *Command, place string, x *modelRecord) string {
 		return "OK"
 	case c.Kind == Kind_FORGET, c.Kind == Kind_RESOLVE && stands:
 		return "IN_FLIGHT" + x.String()
-	case x.state == "completed" && body == x.answer && (c.Kind == Kind_COMPLETE || c.Kind == Kind_RESOLVE):
+	case x.state == "completed" && body == x.resp && (c.Kind == Kind_COMPLETE || c.Kind == Kind_RESOLVE):
 		return "OK" + x.String()
 	case x.state == "completed":
 		return "STALE_FENCE"
@@ -267,11 +267,11 @@ func (m *model) begin(c *Command, place string, x *modelRecord) string {
 		case x.state == "claimed" && m.now < x.lease && own:
 			return "GRANTED" + x.String()
 		case x.state == "claimed" && m.now < x.lease && x.attemptID == c.AttemptId && c.AttemptId != "":
-			x.answered = true
+			x.delivered = true
 			return "GRANTED repeated" + x.String()
 		case x.state == "claimed" && m.now < x.lease:
 			return "IN_FLIGHT" + x.String()
-		case x.block && (!own || x.failed || x.answered):
+		case x.block && (!own || x.failed || x.delivered):
 			if x.state == "claimed" {
 				x.state, x.ends = "unknown", m.now+x.ttl
 			}
@@ -279,7 +279,7 @@ func (m *model) begin(c *Command, place string, x *modelRecord) string {
 		}
 		fresh.attempt, fresh.createdAt = x.attempt+1, x.createdAt
 		fresh.purchase, fresh.sameAs, fresh.firstFence = x.purchase, x.sameAs, x.firstFence
-		fresh.marked = m.level >= CallerLevel && (x.marked || !x.block)
+		fresh.maybeRan = m.level >= CallerLevel && (x.maybeRan || !x.block)
 		if x.subject != "" {
 			fresh.subject, fresh.fingerprints = x.subject, append(fresh.fingerprints, x.fingerprints...)
 		}
@@ -299,18 +299,18 @@ func (m *model) begin(c *Command, place string, x *modelRecord) string {
 			fresh.sameAs = key
 		}
 	}
-	answer := c.Response
+	resp := c.Response
 	if c.Kind == Kind_CREATE {
 		for _, u := range c.Uniques {
 			if id := m.uniques[u.Field+string(u.Value)]; id != "" && id != c.ResourceId {
-				answer = &Response{Status: 409, Body: []byte(duplicateBody(id))}
+				resp = &Response{Status: 409, Body: []byte(duplicateBody(id))}
 				if m.level >= UniqueLevel {
-					answer.Body = fmt.Appendf(answer.Body[:len(answer.Body)-1], `,"field":%q}`, u.Field)
+					resp.Body = fmt.Appendf(resp.Body[:len(resp.Body)-1], `,"field":%q}`, u.Field)
 				}
 				break
 			}
 		}
-		if answer == c.Response {
+		if resp == c.Response {
 			m.resources[c.ResourceId] = c.Key
 			for _, u := range c.Uniques {
 				m.uniques[u.Field+string(u.Value)] = c.ResourceId
@@ -321,7 +321,7 @@ func (m *model) begin(c *Command, place string, x *modelRecord) string {
 	fresh.fence = m.fence
 	m.records[place] = fresh
 	if c.Kind == Kind_CREATE {
-		fresh.finish(m.now, answer)
+		fresh.finish(m.now, resp)
 		return "CREATED" + fresh.String()
 	}
 	return "GRANTED" + fresh.String()
@@ -351,11 +351,11 @@ func (x *modelRecord) seenAt(now int64) string {
 }
 
 // withhold records in x that the request of c never runs.
-func (m *model) withhold(c *Command, place string, x *modelRecord, code, answer string) {
+func (m *model) withhold(c *Command, place string, x *modelRecord, code, resp string) {
 	m.fence++
 	x.fence, x.withheld, x.subject = m.fence, code, ""
 	x.finish(m.now, &Response{Status: 409})
-	x.answer = answer
+	x.resp = resp
 	m.records[place] = x
 }
 
@@ -370,7 +370,7 @@ func (m *model) cancel(c *Command, place string, x *modelRecord) string {
 		return "OK" + fresh.String()
 	case x.state == "completed":
 		seen := *x
-		seen.answer, _, _ = strings.Cut(x.answer, ":")
+		seen.resp, _, _ = strings.Cut(x.resp, ":")
 		return "REPLAY" + seen.String() + ":"
 	case !x.lapsed(m.now) && x.state == "claimed":
 		return "IN_FLIGHT" + x.String()

@@ -148,7 +148,7 @@ func drawCommand(t *rapid.T, m *model, n int) *Command {
 		if kind == Kind_NOTE {
 			c.Note = "busy"
 		}
-		c.Unanswered = kind == Kind_RELEASE && rapid.Bool().Draw(t, "unanswered")
+		c.Undelivered = kind == Kind_RELEASE && rapid.Bool().Draw(t, "undelivered")
 		c.MayHaveRun = kind == Kind_RELEASE && m.level >= CallerLevel && rapid.Bool().Draw(t, "may have run")
 		c.Retry, c.Force = kind == Kind_RESOLVE && rapid.Bool().Draw(t, "retry"), rapid.Bool().Draw(t, "force")
 		if kind == Kind_COMPLETE || kind == Kind_RESOLVE && !c.Retry {
@@ -225,7 +225,7 @@ func TestReplicasAgreeWithTheModel(t *testing.T) {
 	})
 }
 
-// No two grants have the same fence, unless they went to the same request or are marked as
+// No two grants have the same fence, unless they went to the same request or are flagged as
 // repeated. And no fence has two responses.
 func TestOneFenceIsOneGrant(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
@@ -236,7 +236,7 @@ func TestOneFenceIsOneGrant(t *testing.T) {
 		if err != nil {
 			rt.Fatal(err)
 		}
-		holder, answer := map[uint64]string{}, map[uint64]string{}
+		holder, resp := map[uint64]string{}, map[uint64]string{}
 		for i, outcomes := range applied.Outcomes {
 			for j, o := range outcomes {
 				if o.Record == nil {
@@ -251,10 +251,10 @@ func TestOneFenceIsOneGrant(t *testing.T) {
 					continue
 				}
 				body := string(o.Record.Response.Body)
-				if was, ok := answer[fence]; ok && was != body {
+				if was, ok := resp[fence]; ok && was != body {
 					rt.Fatalf("entry %d, command %d: fence %d has responses %q and %q", i, j, fence, was, body)
 				}
-				answer[fence] = body
+				resp[fence] = body
 			}
 		}
 	})

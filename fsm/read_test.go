@@ -61,7 +61,7 @@ func TestList(t *testing.T) {
 		r.do(claim(k, key(k), block))
 		switch i {
 		case 1:
-			r.do(command(Kind_COMPLETE, "c", []change{key(k), fenced(2), answering("done")}))
+			r.do(command(Kind_COMPLETE, "c", []change{key(k), fenced(2), responding("done")}))
 		case 2:
 			r.do(command(Kind_FAIL, "f", []change{key(k), fenced(3)}))
 		}

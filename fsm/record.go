@@ -151,7 +151,7 @@ func (x *Record) becomeUnknown(now int64) {
 // that describe an unfinished claim: fsm.proto explains them.
 func (x *Record) becomeCompleted(meta *Meta, response *Response) {
 	x.State = State_COMPLETED
-	x.Failed, x.Answered, x.Released = false, false, false
+	x.Failed, x.Delivered, x.Released = false, false, false
 	x.Origin, x.Note = nil, nil
 	x.LeaseExpiresAt = 0
 	x.CompletedAt = meta.Time

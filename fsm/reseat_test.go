@@ -48,7 +48,7 @@ func TestReseatedStateBelongsToNoClusterAndKeepsTheRest(t *testing.T) {
 	// The new cluster's log begins at its beginning.
 	r.index = 0
 	if o := r.do(claim("C", key("new"))); o.Code != Code_NOT_BOUND {
-		t.Errorf("before its binding it answers %s", brief(o))
+		t.Errorf("before its binding it returns %s", brief(o))
 	}
 	r.do(&Command{Kind: Kind_BIND, ClusterId: bytes.Repeat([]byte{7}, 16), Nodes: []*Node{node("m1", "x", 'X')}})
 	if o := r.do(create("A", "id-1", key("made"), unique("email", "a@example.com"))); o.Code != Code_CREATED {

@@ -26,8 +26,8 @@ func TestNewResponseCompressesWhereThatIsSmaller(t *testing.T) {
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			r := NewResponse(200, nil, test.body)
-			if r.Encoding != test.want || r.Size != int64(len(test.body)) || r.mistake() != "" {
-				t.Errorf("the encoding is %v, the size %d, its mistake %q", r.Encoding, r.Size, r.mistake())
+			if r.Encoding != test.want || r.Size != int64(len(test.body)) || r.invalid() != "" {
+				t.Errorf("the encoding is %v, the size %d, its fault %q", r.Encoding, r.Size, r.invalid())
 			}
 			if got, err := r.Plain(); err != nil || !bytes.Equal(got, test.body) {
 				t.Errorf("the body comes back as %.20q…, %v", got, err)
@@ -99,7 +99,7 @@ func TestABodyThatUnfoldsBeyondItsSizeTakesNoMemory(t *testing.T) {
 
 func TestAResponseWhoseBodyWasNotKeptNeedsNoDigest(t *testing.T) {
 	dropped := NewDroppedResponse(200, []*Header{{Name: "Etag", Value: "1"}})
-	if wrong := dropped.mistake(); wrong != "" {
+	if wrong := dropped.invalid(); wrong != "" {
 		t.Errorf("it is refused: %s", wrong)
 	}
 	if !dropped.same(NewDroppedResponse(200, nil)) {
@@ -109,7 +109,7 @@ func TestAResponseWhoseBodyWasNotKeptNeedsNoDigest(t *testing.T) {
 		t.Error("another status is the same response")
 	}
 	dropped.BodyDropped = false
-	if dropped.mistake() == "" {
+	if dropped.invalid() == "" {
 		t.Error("a body that is kept needs no digest either")
 	}
 }

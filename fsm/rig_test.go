@@ -145,7 +145,7 @@ func renew(fence uint64, lease int64) *Command {
 }
 
 func complete(fence uint64, body string) *Command {
-	return command(Kind_COMPLETE, "complete", []change{fenced(fence), answering(body)})
+	return command(Kind_COMPLETE, "complete", []change{fenced(fence), responding(body)})
 }
 
 func release(fence uint64, changes ...change) *Command {
@@ -178,24 +178,24 @@ func node(id, addr string, incarnation byte) *Node {
 	return &Node{Id: id, RaftAddr: addr, Incarnation: slices.Repeat([]byte{incarnation}, incarnationSize)}
 }
 
-func key(k string) change          { return func(c *Command) { c.Key = k } }
-func namespace(ns string) change   { return func(c *Command) { c.Namespace = ns } }
-func fingerprint(f string) change  { return func(c *Command) { c.Fingerprint = []byte(f) } }
-func surface(s Surface) change     { return func(c *Command) { c.Surface = s } }
-func level(n uint32) change        { return func(c *Command) { c.Level = n } }
-func former(ns string) change      { return func(c *Command) { c.FormerNamespace = ns } }
-func attempt(id string) change     { return func(c *Command) { c.AttemptId = id } }
-func from(path string) change      { return func(c *Command) { c.Origin = &Origin{Path: path} } }
-func inTerm(term uint64) change    { return func(c *Command) { c.Term = term } }
-func leased(ms int64) change       { return func(c *Command) { c.Lease = ms } }
-func ttl(ms int64) change          { return func(c *Command) { c.Ttl = ms } }
-func fenced(fence uint64) change   { return func(c *Command) { c.Fence = fence } }
-func answering(body string) change { return func(c *Command) { c.Response = response(200, body) } }
-func notAfter(ms int64) change     { return func(c *Command) { c.NotAfter = start + ms } }
-func block(c *Command)             { c.OnLapse = OnLapse_BLOCK }
-func retrying(c *Command)          { c.Retry = true }
-func forced(c *Command)            { c.Force = true }
-func ifUnanswered(c *Command)      { c.Unanswered = true }
+func key(k string) change           { return func(c *Command) { c.Key = k } }
+func namespace(ns string) change    { return func(c *Command) { c.Namespace = ns } }
+func fingerprint(f string) change   { return func(c *Command) { c.Fingerprint = []byte(f) } }
+func surface(s Surface) change      { return func(c *Command) { c.Surface = s } }
+func level(n uint32) change         { return func(c *Command) { c.Level = n } }
+func former(ns string) change       { return func(c *Command) { c.FormerNamespace = ns } }
+func attempt(id string) change      { return func(c *Command) { c.AttemptId = id } }
+func from(path string) change       { return func(c *Command) { c.Origin = &Origin{Path: path} } }
+func inTerm(term uint64) change     { return func(c *Command) { c.Term = term } }
+func leased(ms int64) change        { return func(c *Command) { c.Lease = ms } }
+func ttl(ms int64) change           { return func(c *Command) { c.Ttl = ms } }
+func fenced(fence uint64) change    { return func(c *Command) { c.Fence = fence } }
+func responding(body string) change { return func(c *Command) { c.Response = response(200, body) } }
+func notAfter(ms int64) change      { return func(c *Command) { c.NotAfter = start + ms } }
+func block(c *Command)              { c.OnLapse = OnLapse_BLOCK }
+func retrying(c *Command)           { c.Retry = true }
+func forced(c *Command)             { c.Force = true }
+func ifUndelivered(c *Command)      { c.Undelivered = true }
 
 func unique(field, value string) change {
 	return func(c *Command) {
@@ -291,8 +291,8 @@ func briefRecord(rec *Record) []string {
 	if rec.Purchase.GetSameAs() != "" {
 		words = append(words, "same-as="+rec.Purchase.SameAs)
 	}
-	if rec.Marked {
-		words = append(words, "marked")
+	if rec.MaybeRan {
+		words = append(words, "maybeRan")
 	}
 	if rec.Withheld != Withheld_NOT_WITHHELD && rec.Response != nil {
 		return append(words, briefRefusal(rec.Response))

@@ -76,7 +76,7 @@ func TestALostKeyIsBlockedForEveryRequest(t *testing.T) {
 	r.wants(Code_CREDENTIAL_CHANGED, claim("F", token(2)))
 	r.wants(Code_OUTCOME_UNKNOWN, cancel("G", key("open")))
 	r.wants(Code_OUTCOME_UNKNOWN, create("H", "id-2", key("made")))
-	r.wants(Code_OK, resolve("I", r.lookup("open").Fence, key("open"), answering("by hand")))
+	r.wants(Code_OK, resolve("I", r.lookup("open").Fence, key("open"), responding("by hand")))
 	r.wants(Code_REPLAY, claim("J", key("open")))
 	r.wants(Code_OK, resolve("K", r.lookup("made").Fence, key("made"), retrying))
 	r.wants(Code_CREATED, create("L", "id-2", key("made")))

@@ -23,11 +23,11 @@ import (
 //
 //	12:00  k1 is granted: there is no earlier request
 //	12:01  k2 is refused, as k1 is running. The refusal is recorded, and replayed to retries of k2
-//	12:02  k1 is answered 201. It counts until 12:12
+//	12:02  k1 gets a 201. It counts until 12:12
 //	12:03  k3 is refused, too
 //	12:05  k2 comes again and allows a second purchase beside k1. k2 is granted
 //	12:06  k3 comes again and also names k1. It is refused: it must name k2, the latest now
-//	12:07  k2 is answered 402. After a 4xx nothing was purchased, so k2 no longer counts
+//	12:07  k2 gets a 402. After a 4xx nothing was purchased, so k2 no longer counts
 //	12:13  k4 is granted
 //
 // Each purchase has a list of the requests that may count (SameRequests). A completed request stays
@@ -52,7 +52,7 @@ func (x *Record) SameAs(namespace string) Key {
 	return Key{namespace, x.Purchase.SameAs}
 }
 
-// claimCompleted answers a claim of a completed key, usually with a replay. The exception is a key
+// claimCompleted handles a claim of a completed key, usually with a replay. The exception is a key
 // that was refused as a duplicate. If the claim allows the operation that the refusal named, the
 // client wants a second purchase, and the claim is decided again.
 func (t *transaction) claimCompleted(s slot, c *Command) (*Outcome, error) {

@@ -16,7 +16,7 @@ func warning(c *Command) { c.Same.Refuse = false }
 // on makes a command be about another key.
 func on(k string, c *Command) *Command { c.Key = k; return c }
 
-func answered(k string, fence uint64, status int) *Command {
+func completeWith(k string, fence uint64, status int) *Command {
 	return command(Kind_COMPLETE, "complete", []change{key(k), fenced(fence), func(c *Command) { c.Response = response(status, "done") }})
 }
 
@@ -43,19 +43,19 @@ func TestTheSamePurchaseIsMadeOnce(t *testing.T) {
 		}},
 		{"for a while after its end, and then again", []step{
 			first,
-			{100, answered("a", 1, 201), done + " 201:done"},
+			{100, completeWith("a", 1, 201), done + " 201:done"},
 			{5099, buy("b"), refusedAt(5099, 2, "a", "completed", 0)},
 			{5100, buy("c"), grantedAt(5100, 3)},
 		}},
 		{"after a 500, as the charge may have been made", []step{
-			first, {100, answered("a", 1, 500), done + " 500:done"}, {200, buy("b"), refusedAt(200, 2, "a", "completed", 0)},
+			first, {100, completeWith("a", 1, 500), done + " 500:done"}, {200, buy("b"), refusedAt(200, 2, "a", "completed", 0)},
 		}},
 		{"but after a 402 the customer may try another card", []step{
-			first, {100, answered("a", 1, 402), done + " 402:done"}, {200, buy("b"), grantedAt(200, 2)},
+			first, {100, completeWith("a", 1, 402), done + " 402:done"}, {200, buy("b"), grantedAt(200, 2)},
 		}},
 		{"but not after a 402 of a second attempt, as the first may have charged", []step{
 			first, {1500, claim("again", key("a"), sameAs("p", 5000, true)), "GRANTED claimed fence=2 attempt=2 lease@2500"},
-			{1600, answered("a", 2, 402), "OK completed fence=2 attempt=2 ends@11600 402:done"},
+			{1600, completeWith("a", 2, 402), "OK completed fence=2 attempt=2 ends@11600 402:done"},
 			{1700, buy("b"), refusedAt(1700, 3, "a", "completed", 0)},
 		}},
 		{"nor after a second attempt is released", []step{
@@ -63,7 +63,7 @@ func TestTheSamePurchaseIsMadeOnce(t *testing.T) {
 			{1600, on("a", release(2)), "OK"}, {1600, on("a", release(2)), "OK"},
 			{1700, buy("b"), refusedAt(1700, 3, "a", "unknown", 0)},
 			{1800, claim("later", key("a")), "GRANTED claimed fence=4 attempt=3 lease@2800"},
-			{1900, on("a", release(4, ifUnanswered)), "OK"}, {2000, buy("c"), refusedAt(2000, 5, "a", "unknown", 0)},
+			{1900, on("a", release(4, ifUndelivered)), "OK"}, {2000, buy("c"), refusedAt(2000, 5, "a", "unknown", 0)},
 			{2100, on("a", resolve("R", 4, retrying)), "OK"}, {2200, buy("d"), grantedAt(2200, 6)},
 		}},
 		{"a released request does not count, and comes after the one that ran meanwhile", []step{
@@ -71,9 +71,9 @@ func TestTheSamePurchaseIsMadeOnce(t *testing.T) {
 			{300, buy("a"), refusedAt(300, 3, "b", "claimed", 200)},
 		}},
 		{"nor does a forgotten one, but the one before it does", []step{
-			first, {100, answered("a", 1, 201), done + " 201:done"},
+			first, {100, completeWith("a", 1, 201), done + " 201:done"},
 			{200, buy("b", warning), "GRANTED claimed fence=2 attempt=1 lease@1200 same-as=a"},
-			{300, answered("b", 2, 201), "OK completed fence=2 attempt=1 ends@10300 same-as=a 201:done"},
+			{300, completeWith("b", 2, 201), "OK completed fence=2 attempt=1 ends@10300 same-as=a 201:done"},
 			{400, on("b", forget("F", 2)), "OK"},
 			{500, buy("c"), refusedAt(500, 3, "a", "completed", 0)},
 			{600, on("a", forget("G", 1)), "OK"},
@@ -81,19 +81,19 @@ func TestTheSamePurchaseIsMadeOnce(t *testing.T) {
 		}},
 		{"an outcome that is settled later counts from then on", []step{
 			first, {10, on("a", fail(1)), "OK unknown fence=1 attempt=1 ends@10010"},
-			{9000, on("a", resolve("R", 1, answering("paid"))), "OK completed fence=1 attempt=1 ends@19000 200:paid"},
+			{9000, on("a", resolve("R", 1, responding("paid"))), "OK completed fence=1 attempt=1 ends@19000 200:paid"},
 			{13_999, buy("b"), refusedAt(13_999, 2, "a", "completed", 0)},
 		}},
 		{"all earlier requests count, not only the latest", []step{
 			first,
 			{10, buy("b", warning), "GRANTED claimed fence=2 attempt=1 lease@1010 same-as=a"},
-			{20, answered("b", 2, 402), "OK completed fence=2 attempt=1 ends@10020 same-as=a 402:done"},
+			{20, completeWith("b", 2, 402), "OK completed fence=2 attempt=1 ends@10020 same-as=a 402:done"},
 			{30, buy("c"), refusedAt(30, 3, "a", "claimed", 0)},
 		}},
 		{"an unknown outcome still counts when a later request has stopped counting", []step{
 			first,
 			{10, buy("b", warning), "GRANTED claimed fence=2 attempt=1 lease@1010 same-as=a"},
-			{20, answered("b", 2, 201), "OK completed fence=2 attempt=1 ends@10020 same-as=a 201:done"},
+			{20, completeWith("b", 2, 201), "OK completed fence=2 attempt=1 ends@10020 same-as=a 201:done"},
 			{5020, buy("c"), refusedAt(5020, 3, "a", "unknown", 0)},
 		}},
 		{"a request does not conflict with a later one, so two unknown ones do not block each other", []step{
@@ -111,7 +111,7 @@ func TestTheSamePurchaseIsMadeOnce(t *testing.T) {
 			{20, claim("R", key("a"), sameAs("p", 5000, true)), "IN_FLIGHT claimed fence=1 attempt=1 lease@1000"},
 		}},
 		{"a record that has expired and is not swept does not count", []step{
-			first, {100, answered("a", 1, 201), done + " 201:done"},
+			first, {100, completeWith("a", 1, 201), done + " 201:done"},
 			{10_100, buy("b", sameAs("p", 10_000, true)), grantedAt(10_100, 2)},
 			{10_200, buy("a", sameAs("p", 10_000, true)), refusedAt(10_200, 3, "b", "claimed", 10_100)},
 		}},
@@ -129,9 +129,9 @@ func TestARefusalIsRecorded(t *testing.T) {
 	}
 	for _, s := range []script{
 		{"a job queue that repeats it gets it again, also when the first request no longer counts", []step{
-			first, refused, {20, answered("a", 1, 402), "OK completed fence=1 attempt=1 ends@10020 402:done"}, {10_009, retry(), replay},
+			first, refused, {20, completeWith("a", 1, 402), "OK completed fence=1 attempt=1 ends@10020 402:done"}, {10_009, retry(), replay},
 		}},
-		{"a copy of the claim is answered as the first time", []step{first, refused, {20, buy("b"), refused.want}}},
+		{"a copy of the claim gets the same outcome as the first time", []step{first, refused, {20, buy("b"), refused.want}}},
 		{"it runs if the client names the operation", []step{
 			first, refused, {20, retry(allowing("a")), "GRANTED claimed fence=3 attempt=1 lease@1020 same-as=a"},
 			{30, retry(), "GRANTED claimed fence=3 attempt=1 lease@1020 same-as=a"},
@@ -145,7 +145,7 @@ func TestARefusalIsRecorded(t *testing.T) {
 			first,
 			{10, buy("c", warning), "GRANTED claimed fence=2 attempt=1 lease@1010 same-as=a"},
 			{20, buy("b"), refusedAt(20, 3, "c", "claimed", 10)},
-			{30, answered("c", 2, 402), "OK completed fence=2 attempt=1 ends@10030 same-as=a 402:done"},
+			{30, completeWith("c", 2, 402), "OK completed fence=2 attempt=1 ends@10030 same-as=a 402:done"},
 			{40, retry(allowing("c")), refusedAt(40, 4, "a", "claimed", 0)},
 			{50, retry(allowing("a")), "GRANTED claimed fence=5 attempt=1 lease@1050 same-as=a"},
 		}},
@@ -218,7 +218,7 @@ func TestALongListOfDuplicatesIsTrimmed(t *testing.T) {
 		if o.Code != Code_GRANTED || o.Record.Purchase.SameAs == "" {
 			t.Fatalf("duplicate %d: %s", i, brief(o))
 		}
-		r.do(answered(k, o.Record.Fence, 201))
+		r.do(completeWith(k, o.Record.Fence, 201))
 	}
 	list, err := readStored[SameRequests](r.store, appendPurchaseKey(nil, "ns", buy("").Same.Purchase))
 	if err != nil || len(list.Requests) != maxSame || list.Requests[0].Key != "unknown" || list.Requests[maxSame-1].Key != "k49" {

@@ -85,16 +85,16 @@ func (s *shop) step(k string) {
 		if s.charged[k]++; s.cancelled[k] {
 			s.Fatalf("a cancelled key is charged\n%s", s.log)
 		}
-	case n == 7: // the gateway dies or loses the answer, and later the service says what it did
+	case n == 7: // the gateway dies or loses the response, and later the service says what it did
 		s.do(on(k, fail(w.fence)))
 		note("lost")
 	default:
 		c := on(k, release(w.fence))
 		switch {
 		case w.charged:
-			c = answered(k, w.fence, []int{201, 500}[s.random.IntN(2)])
+			c = completeWith(k, w.fence, []int{201, 500}[s.random.IntN(2)])
 		case n == 8:
-			c = answered(k, w.fence, 402)
+			c = completeWith(k, w.fence, 402)
 		}
 		note("%v %d %s", c.Kind, c.Response.GetStatus(), brief(s.do(c)))
 		delete(s.running, k)

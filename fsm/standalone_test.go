@@ -193,8 +193,8 @@ var completedKeys = map[string]struct {
 	"created":             {[]*Command{create("A", "id", unique("email", "x"))}, true},
 	"duplicate resource":  {[]*Command{create("Z", "other", key("z"), ttl(20_000), unique("email", "x")), create("A", "id", unique("email", "x"))}, true},
 	"completed":           {[]*Command{claim("A"), complete(1, "done")}, true},
-	"declined purchase":   {[]*Command{claim("A", sameAs("p", 5000, true)), answered("k", 1, 402)}, true},
-	"declined with a JWT": {[]*Command{claim("A", withSubject), answered("k", 1, 402)}, true},
+	"declined purchase":   {[]*Command{claim("A", sameAs("p", 5000, true)), completeWith("k", 1, 402)}, true},
+	"declined with a JWT": {[]*Command{claim("A", withSubject), completeWith("k", 1, 402)}, true},
 	"purchase":            {[]*Command{claim("A", sameAs("p", 5000, true)), complete(1, "done")}, false},
 	"with a JWT":          {[]*Command{claim("A", withSubject), complete(1, "done")}, false},
 	"refused duplicate":   {[]*Command{claim("Z", key("z"), leased(20_000), sameAs("p", 5000, true)), claim("A", sameAs("p", 5000, true))}, false},
@@ -211,7 +211,7 @@ func TestAnEntryStaysSafeWhateverAnOlderReleaseDoesToItsRecord(t *testing.T) {
 			claim("B", leased(9000)), claim("A", leased(9000)), claim("B", leased(9000), sameAs("p", 5000, true), allowing("z")),
 			claim("B", leased(9000), withSubject), cancel("B", ttl(9000)), create("B", "id2", ttl(9000)), create("A", "id", ttl(9000)),
 			renew(fence, 9000), complete(fence, "done"), complete(fence, "other"), release(fence), release(fence, mayHaveRun), fail(fence),
-			note(fence, "busy"), resolve("B", fence, retrying), resolve("B", fence, answering("other")), forget("B", fence, forced),
+			note(fence, "busy"), resolve("B", fence, retrying), resolve("B", fence, responding("other")), forget("B", fence, forced),
 			erase(fence), deleteResource("id"), read(), expire(9),
 		}
 		return append(all, goldenCommands()...) // one of each kind, so that a new kind is tried too

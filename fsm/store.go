@@ -26,7 +26,7 @@ const (
 	tablePurchase = 'p' // finds one order that was sent under two keys (same.go): namespace, its hash → SameRequests
 	tableRecord   = 'r' // what became of each key: namespace, key → Record
 	tableSubject  = 's' // finds a record after its caller has renewed a JWT (subject.go): caller, key, perhaps a fingerprint → SubjectEntry
-	tableDone     = 't' // answers a command that is sent twice (copies.go): request id → Done
+	tableDone     = 't' // the outcome of a command that may be sent twice (copies.go): request id → Done
 	tableUnique   = 'u' // the index of the unique fields (unique_index.go): namespace, field, hash of its value → resource id
 )
 
@@ -210,7 +210,7 @@ type (
 	Mem   = store.Mem
 )
 
-// ErrCorrupt marks bytes that are not what was once written.
+// ErrCorrupt is the error for bytes that are not what was once written.
 var ErrCorrupt = store.ErrCorrupt
 
 // IsDamage reports whether err comes from data that is corrupt, or that the disk cannot read.

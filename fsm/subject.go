@@ -24,7 +24,7 @@ import (
 //
 //	12:00:00  token 1 claims k. The entry of (subject, k, fingerprint) names the namespace of token 1
 //	12:00:02  token 2 claims k: CREDENTIAL_CHANGED, as the record of token 1 is claimed
-//	12:00:03  token 1 is answered 401, and releases k. Record and entry are removed
+//	12:00:03  token 1 gets a 401, and releases k. Record and entry are removed
 //	12:00:04  token 2 claims k, and is granted. The entry names its namespace now
 //
 // The fingerprint is part of the entry so that a forged token cannot occupy the next key of its
@@ -86,7 +86,7 @@ func (t *transaction) subjectsToCheck(first *Subject, c *Command) (ids [][]byte)
 // refused it. If the token had expired, a 200 or a redirect is a refusal too: that is how GraphQL
 // servers and login pages refuse a token.
 func (x *Record) counts() bool {
-	if x.State != State_COMPLETED || x.MayHaveRun() { // MayHaveRun: an earlier attempt may have (mark.go)
+	if x.State != State_COMPLETED || x.MayHaveRun() { // MayHaveRun: an earlier attempt may have (mayberan.go)
 		return true
 	}
 	status := x.Response.GetStatus()
@@ -172,7 +172,7 @@ func (t *transaction) anyUnderOtherToken(s slot, c *Command) (*Outcome, error) {
 			return credentialChanged(rec), err
 		}
 		// The other entries cannot be read without their fingerprints, so assume that another token has them.
-		// But if the caller's record (s.rec) has entries, they may be those. Then cancel answers from s.rec.
+		// But if the caller's record (s.rec) has entries, they may be those. Then cancel decides by s.rec.
 		if first.GetOthers() > 0 && (s.rec == nil || s.rec.entries().subject == nil) {
 			return &Outcome{Code: Code_CREDENTIAL_CHANGED}, nil
 		}

@@ -53,7 +53,7 @@ func (r *rig) recountEntries() {
 }
 
 func TestARenewedTokenIsRefusedWhileTheRequestCounts(t *testing.T) {
-	status := func(n int) []*Command { return []*Command{answered("k", 1, n)} }
+	status := func(n int) []*Command { return []*Command{completeWith("k", 1, n)} }
 	for name, c := range map[string]struct {
 		expired bool
 		then    []*Command
@@ -61,8 +61,8 @@ func TestARenewedTokenIsRefusedWhileTheRequestCounts(t *testing.T) {
 	}{
 		"it runs":                        {false, nil, State_CLAIMED},
 		"its outcome is unknown":         {false, []*Command{fail(1)}, State_UNKNOWN},
-		"it is marked":                   {false, []*Command{release(1, mayHaveRun)}, State_UNKNOWN},
-		"a 402 after a lost attempt":     {false, []*Command{fail(1), claim("again"), answered("k", 2, 402)}, State_COMPLETED},
+		"it may have run":                {false, []*Command{release(1, mayHaveRun)}, State_UNKNOWN},
+		"a 402 after a lost attempt":     {false, []*Command{fail(1), claim("again"), completeWith("k", 2, 402)}, State_COMPLETED},
 		"201":                            {false, status(201), State_COMPLETED},
 		"200":                            {false, status(200), State_COMPLETED},
 		"500":                            {false, status(500), State_COMPLETED},
@@ -71,7 +71,7 @@ func TestARenewedTokenIsRefusedWhileTheRequestCounts(t *testing.T) {
 		"302 for a token that's expired": {true, status(302), State_ABSENT},
 		"402":                            {false, status(402), State_ABSENT},
 		"it is released":                 {false, []*Command{release(1)}, State_ABSENT},
-		"it is forgotten":                {false, []*Command{answered("k", 1, 201), forget("F", 1)}, State_ABSENT},
+		"it is forgotten":                {false, []*Command{completeWith("k", 1, 201), forget("F", 1)}, State_ABSENT},
 	} {
 		t.Run(name, func(t *testing.T) {
 			r := newCallerRig(t)
@@ -86,7 +86,7 @@ func TestARenewedTokenIsRefusedWhileTheRequestCounts(t *testing.T) {
 			}
 			for _, next := range []*Command{claim("B", token(2)), cancel("C", token(2))} {
 				got := r.expect(next, Code_CREDENTIAL_CHANGED).Record
-				if got.GetState() != c.counts || got.SizeVT() != (&Record{State: c.counts, Released: name == "it is marked"}).SizeVT() {
+				if got.GetState() != c.counts || got.SizeVT() != (&Record{State: c.counts, Released: name == "it may have run"}).SizeVT() {
 					t.Errorf("the refusal shows %v, want only the state %v", got, c.counts)
 				}
 			}
@@ -118,7 +118,7 @@ func TestAForgedTokenOccupiesNoKeyAndDisplacesNoEntry(t *testing.T) {
 
 func TestAnExpiredRecordLeavesItsEntryToTheNext(t *testing.T) {
 	r := newCallerRig(t)
-	r.apply(claim("A", token(1)), withToken(1, answered("k", 1, 201)))
+	r.apply(claim("A", token(1)), withToken(1, completeWith("k", 1, 201)))
 	r.at(10_000).expect(claim("B", token(2)), Code_GRANTED)
 	r.expect(expire(10), Code_OK) // which removes the record of token 1
 	r.expect(claim("C", token(3)), Code_CREDENTIAL_CHANGED)

@@ -156,8 +156,8 @@ func (t *transaction) setTokens(all []*Token) *Outcome {
 	return done()
 }
 
-// mistakeInToken is the part of Command.mistake (validate.go) for commands about tokens.
-func (c *Command) mistakeInToken() string {
+// invalidToken is the part of Command.invalid (validate.go) for commands about tokens.
+func (c *Command) invalidToken() string {
 	token := c.Token
 	switch {
 	case token == nil || !isTokenID(token.Id):

@@ -37,24 +37,24 @@ const (
 	MaxRepeatedValue = maxText
 )
 
-// mistake says what is wrong with c, or returns "". The API and the gateway have checked all of it
+// invalid says what is wrong with c, or returns "". The API and the gateway have checked all of it
 // before, with better messages. This check protects the state from their bugs. fsm.proto explains
 // each kind of command, and each field.
-func (c *Command) mistake() string {
+func (c *Command) invalid() string {
 	switch c.Kind {
 	case Kind_EXPIRE:
 		return ""
 	case Kind_FEATURE_LEVEL, Kind_ADD_UNIQUE, Kind_REMOVE_UNIQUE:
-		return c.mistakeInUniqueFields()
+		return c.invalidUniqueFields()
 	case Kind_INDEX_UNIQUE:
-		return c.Step.mistake()
+		return c.Step.invalid()
 	case Kind_READ:
 		if c.Key == "" {
 			return ""
 		}
-		return c.mistakeInName()
+		return c.invalidName()
 	case Kind_BIND: // names the cluster and its first nodes
-		return c.mistakeInBind()
+		return c.invalidBind()
 	case Kind_ADMIT, Kind_DISMISS: // add and remove a node
 		if len(c.Nodes) != 1 {
 			return "it names not one node"
@@ -62,30 +62,30 @@ func (c *Command) mistake() string {
 		if c.Kind == Kind_DISMISS {
 			return ""
 		}
-		return c.Nodes[0].mistake()
+		return c.Nodes[0].invalid()
 	case Kind_CREATE_TOKEN, Kind_ROTATE_TOKEN, Kind_REVOKE_TOKEN:
-		return c.mistakeInToken()
+		return c.invalidToken()
 	case Kind_DELETE_RESOURCE:
-		return c.mistakeInResource()
+		return c.invalidResource()
 	}
 	if len(c.RequestId) != requestIDSize { // all remaining kinds change the record of a key
 		return "the request id is not 16 bytes"
 	}
-	if wrong := c.mistakeInName(); wrong != "" {
+	if wrong := c.invalidName(); wrong != "" {
 		return wrong
 	}
 	switch c.Kind {
 	case Kind_CLAIM:
-		return c.mistakeInClaim()
+		return c.invalidClaim()
 	case Kind_CREATE:
-		return c.mistakeInCreate()
+		return c.invalidCreate()
 	case Kind_CANCEL:
-		return c.mistakeInCommon()
+		return c.invalidCommon()
 	}
-	return c.mistakeInWrite()
+	return c.invalidWrite()
 }
 
-func (c *Command) mistakeInName() string {
+func (c *Command) invalidName() string {
 	switch {
 	case !isNamespace(c.Namespace):
 		return "the namespace is not 1 to 255 bytes without NUL"
@@ -95,7 +95,7 @@ func (c *Command) mistakeInName() string {
 	return ""
 }
 
-func (c *Command) mistakeInClaim() string {
+func (c *Command) invalidClaim() string {
 	switch {
 	case c.Surface != Surface_SURFACE_KEYS && c.Surface != Surface_SURFACE_GATEWAY: // the API that the key is used with
 		return "a claim is of the key API or the gateway"
@@ -110,14 +110,14 @@ func (c *Command) mistakeInClaim() string {
 	case len(c.Origin.GetRepeat()) > MaxRepeated || slices.ContainsFunc(c.Origin.GetRepeat(), tooLongToRepeat):
 		return "the headers to repeat are more than 16, or one is longer than 1024 bytes"
 	}
-	return c.mistakeInCommon()
+	return c.invalidCommon()
 }
 
 func tooLongToRepeat(h *Header) bool { return len(h.Name) > maxName || len(h.Value) > MaxRepeatedValue }
 
-// mistakeInCommon checks what CLAIM, CREATE and CANCEL have in common. The former fingerprint and
+// invalidCommon checks what CLAIM, CREATE and CANCEL have in common. The former fingerprint and
 // namespace are those that an older release gives the same request.
-func (c *Command) mistakeInCommon() string {
+func (c *Command) invalidCommon() string {
 	switch {
 	case len(c.Fingerprint) > maxName, len(c.FormerFingerprint) > maxName:
 		return "the fingerprint is longer than 255 bytes"
@@ -133,7 +133,7 @@ func (c *Command) mistakeInCommon() string {
 	return ""
 }
 
-func (c *Command) mistakeInCreate() string {
+func (c *Command) invalidCreate() string {
 	switch {
 	case c.Surface != Surface_SURFACE_CREATE:
 		return "a create is of the resource API"
@@ -142,10 +142,10 @@ func (c *Command) mistakeInCreate() string {
 	case c.Response == nil || c.Response.BodyDropped:
 		return "a create has a whole response"
 	}
-	return cmp.Or(c.mistakeInResource(), c.mistakeInCommon(), c.Response.mistake())
+	return cmp.Or(c.invalidResource(), c.invalidCommon(), c.Response.invalid())
 }
 
-func (c *Command) mistakeInResource() string {
+func (c *Command) invalidResource() string {
 	switch {
 	case !isNamespace(c.Namespace):
 		return "the namespace is not 1 to 255 bytes without NUL"
@@ -160,7 +160,7 @@ func (c *Command) mistakeInResource() string {
 	return ""
 }
 
-func (c *Command) mistakeInUniqueFields() string {
+func (c *Command) invalidUniqueFields() string {
 	switch {
 	case c.Kind != Kind_FEATURE_LEVEL && len(c.UniqueFields) != 1:
 		return "it names not one field"
@@ -170,7 +170,7 @@ func (c *Command) mistakeInUniqueFields() string {
 	return ""
 }
 
-func (s *UniqueStep) mistake() string {
+func (s *UniqueStep) invalid() string {
 	if len(s.GetFrom()) == 0 || len(s.To) > 0 && bytes.Compare(s.From, s.To) > 0 {
 		return "a step goes forward from a cursor"
 	}
@@ -182,8 +182,8 @@ func (s *UniqueStep) mistake() string {
 	return ""
 }
 
-// mistakeInWrite checks the commands that change a record after its claim (write.go).
-func (c *Command) mistakeInWrite() string {
+// invalidWrite checks the commands that change a record after its claim (write.go).
+func (c *Command) invalidWrite() string {
 	switch {
 	case c.Fence > maxFence:
 		return "the fence is not below 2^53"
@@ -194,12 +194,12 @@ func (c *Command) mistakeInWrite() string {
 	case c.Kind == Kind_RESOLVE && c.Retry != (c.Response == nil): // it needs exactly one of the two
 		return "it resolves to a response or to a retry"
 	case c.Kind == Kind_COMPLETE, c.Kind == Kind_RESOLVE && !c.Retry:
-		return c.Response.mistake()
+		return c.Response.invalid()
 	}
 	return ""
 }
 
-func (r *Response) mistake() string {
+func (r *Response) invalid() string {
 	switch {
 	case r == nil:
 		return "there is no response"
@@ -221,7 +221,7 @@ func (r *Response) mistake() string {
 	return ""
 }
 
-func (c *Command) mistakeInBind() string {
+func (c *Command) invalidBind() string {
 	if len(c.ClusterId) == 0 || len(c.ClusterId) > maxName {
 		return "the cluster id is not 1 to 255 bytes"
 	}
@@ -230,7 +230,7 @@ func (c *Command) mistakeInBind() string {
 	}
 	seen := make(map[string]bool, len(c.Nodes))
 	for _, node := range c.Nodes {
-		if wrong := node.mistake(); wrong != "" {
+		if wrong := node.invalid(); wrong != "" {
 			return wrong
 		}
 		if seen[node.Id] {
@@ -241,7 +241,7 @@ func (c *Command) mistakeInBind() string {
 	return ""
 }
 
-func (n *Node) mistake() string {
+func (n *Node) invalid() string {
 	switch {
 	case n.Id == "" || len(n.Id) > maxNodeID:
 		return "a node's id is not 1 to 64 bytes"

@@ -43,14 +43,14 @@ func TestInvalidNamesAndTermsAreRefused(t *testing.T) {
 
 func TestInvalidWritesAreRefused(t *testing.T) {
 	id := func(id string) change { return func(c *Command) { c.ResourceId = id } }
-	answer := func(f func(*Response)) change { return func(c *Command) { f(c.Response) } }
+	inResponse := func(f func(*Response)) change { return func(c *Command) { f(c.Response) } }
 	changed := func(f func(*Node)) *Command {
 		c := &Command{Kind: Kind_ADMIT, Nodes: []*Node{node("n3", "c", 'C')}}
 		f(c.Nodes[0])
 		return c
 	}
 	completing := func(changes ...change) *Command {
-		return command(Kind_COMPLETE, "c", append([]change{fenced(1), answering("x")}, changes...))
+		return command(Kind_COMPLETE, "c", append([]change{fenced(1), responding("x")}, changes...))
 	}
 	for name, c := range map[string]*Command{
 		"a fence of 2^53":             release(1 << 53),
@@ -63,17 +63,17 @@ func TestInvalidWritesAreRefused(t *testing.T) {
 		"a NUL in a unique's field":   create("A", "id", unique("a\x00", "x")),
 		"a unique's value too short":  create("A", "id", unique("f", "x"), func(c *Command) { c.Uniques[0].Value = []byte("x") }),
 		"a create without response":   create("A", "id", func(c *Command) { c.Response = nil }),
-		"a create without body":       create("A", "id", answer(func(r *Response) { r.BodyDropped, r.Body = true, nil })),
+		"a create without body":       create("A", "id", inResponse(func(r *Response) { r.BodyDropped, r.Body = true, nil })),
 		"a complete without response": command(Kind_COMPLETE, "c", []change{fenced(1)}),
-		"a status of two digits":      completing(answer(func(r *Response) { r.Status = 99 })),
-		"a status of four digits":     completing(answer(func(r *Response) { r.Status = 1000 })),
-		"a digest of 31 bytes":        completing(answer(func(r *Response) { r.Digest = r.Digest[:31] })),
-		"a size that is not the body": completing(answer(func(r *Response) { r.Size++ })),
-		"a negative size":             completing(answer(func(r *Response) { r.Size, r.Encoding = -1, BodyEncoding_ZSTD })),
-		"a body over 64 MiB":          completing(answer(func(r *Response) { r.Size, r.Encoding = MaxBody+1, BodyEncoding_ZSTD })),
-		"a body kept and dropped":     completing(answer(func(r *Response) { r.BodyDropped = true })),
+		"a status of two digits":      completing(inResponse(func(r *Response) { r.Status = 99 })),
+		"a status of four digits":     completing(inResponse(func(r *Response) { r.Status = 1000 })),
+		"a digest of 31 bytes":        completing(inResponse(func(r *Response) { r.Digest = r.Digest[:31] })),
+		"a size that is not the body": completing(inResponse(func(r *Response) { r.Size++ })),
+		"a negative size":             completing(inResponse(func(r *Response) { r.Size, r.Encoding = -1, BodyEncoding_ZSTD })),
+		"a body over 64 MiB":          completing(inResponse(func(r *Response) { r.Size, r.Encoding = MaxBody+1, BodyEncoding_ZSTD })),
+		"a body kept and dropped":     completing(inResponse(func(r *Response) { r.BodyDropped = true })),
 		"a resolve to nothing":        resolve("R", 1),
-		"a resolve to both":           resolve("R", 1, retrying, answering("x")),
+		"a resolve to both":           resolve("R", 1, retrying, responding("x")),
 		"an admit of nobody":          {Kind: Kind_ADMIT},
 		"an admit of two":             {Kind: Kind_ADMIT, Nodes: bindCommand().Nodes},
 		"a dismiss of nobody":         {Kind: Kind_DISMISS},

@@ -5,7 +5,7 @@ import (
 	"time"
 )
 
-// A request is withheld if onced answers it without running it: its key was cancelled, or it is a
+// A request is withheld if onced responds to it without running it: its key was cancelled, or it is a
 // duplicate of one under another key, such as the same order from a second tab (a "purchase" in
 // same.go). Its record is completed, and the response is a 409 of onced's own.
 
@@ -34,7 +34,7 @@ func (t *transaction) cancel(s slot, c *Command) (*Outcome, error) {
 	case s.rec.inFlight(t.meta.Time):
 		return &Outcome{Code: Code_IN_FLIGHT, Record: s.rec}, nil
 	}
-	return t.answerUnknown(s)
+	return t.reportUnknown(s)
 }
 
 // After a restore, a missing record proves nothing for one ttl. The lost request may have had a longer
@@ -45,9 +45,9 @@ const restoreDoubt = 24 * 60 * 60 * 1000
 // restore. For example:
 //
 //	12:00  a backup is taken
-//	12:20  k is charged, and its answer is lost
+//	12:20  k is charged, and its response is lost
 //	12:40  the cluster is restored from the backup. It has no record of k
-//	12:41  CANCEL of k is answered OUTCOME_UNKNOWN, with the cluster's fence
+//	12:41  CANCEL of k returns OUTCOME_UNKNOWN, with the cluster's fence
 //
 // The sender then asks the service for the outcome, with that fence. If the service has not run k, it
 // refuses attempts up to that fence from now on. A second CANCEL names the fence, and succeeds.

@@ -31,10 +31,10 @@ func (t *transaction) renew(s slot, c *Command) (*Outcome, error) {
 	}
 	o := &Outcome{Code: Code_OK, Record: s.rec}
 	until := t.meta.Time + cmp.Or(c.Lease, s.rec.Lease)
-	if until <= s.rec.LeaseExpiresAt && s.rec.Answered { // nothing would change
+	if until <= s.rec.LeaseExpiresAt && s.rec.Delivered { // nothing would change
 		return o, nil
 	}
-	s.rec.Answered = true // Answered means that the grant has reached its holder. A renewal proves that
+	s.rec.Delivered = true // Delivered means that the grant has reached its holder. A renewal proves that
 	s.rec.LeaseExpiresAt = max(until, s.rec.LeaseExpiresAt)
 	return o, t.save(s)
 }
@@ -58,19 +58,19 @@ func (t *transaction) complete(s slot, c *Command) (*Outcome, error) {
 }
 
 // release frees the key, and usually removes the record. But if this attempt or an earlier one may have
-// done the work, the record stays, marked "may have run" (mark.go). Below CallerLevel (level.go) there
-// are no marks. It then stays only if an earlier attempt may have run, and it names a purchase. So a
+// done the work, the record stays, with MaybeRan (mayberan.go). Below CallerLevel (level.go) there
+// is no MaybeRan. It then stays only if an earlier attempt may have run, and it names a purchase. So a
 // duplicate under another key is noticed (same.go).
 //
-// With c.Unanswered, a node releases a grant that it could not deliver. A retry of the client may have got
-// the same grant, though. If Record.Answered or Record.Failed shows that, the claim stays.
+// With c.Undelivered, a node releases a grant that it could not deliver. A retry of the client may have got
+// the same grant, though. If Record.Delivered or Record.Failed shows that, the claim stays.
 func (t *transaction) release(s slot, c *Command) (*Outcome, error) {
 	switch {
 	case s.rec.State == State_COMPLETED:
 		return stale(), nil
-	case c.Unanswered && (s.rec.Answered || s.rec.Failed):
+	case c.Undelivered && (s.rec.Delivered || s.rec.Failed):
 		return stale(), nil
-	case t.meta.FeatureLevel >= CallerLevel && s.rec.needsMark(c, t.meta.Time):
+	case t.meta.FeatureLevel >= CallerLevel && s.rec.staysAfterRelease(c, t.meta.Time):
 		s.rec.becomeReleased(t.meta.Time)
 		return done(), t.save(s)
 	case s.rec.MayHaveRun() && s.rec.listing().purchase != "": // only below the feature level CallerLevel
@@ -96,7 +96,7 @@ func (t *transaction) fail(s slot, _ *Command) (*Outcome, error) {
 	return o, t.save(s)
 }
 
-// note stores what the service last answered when it was asked for the outcome of a claim.
+// note stores the service's response to the last outcome check of a claim.
 func (t *transaction) note(s slot, c *Command) (*Outcome, error) {
 	if s.rec.State == State_COMPLETED {
 		return stale(), nil

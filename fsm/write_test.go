@@ -30,7 +30,7 @@ func TestRenew(t *testing.T) {
 		{"a lease is never made shorter", []step{
 			granted1(), {1, renew(1, 100), "OK claimed fence=1 attempt=1 lease@1000"},
 		}},
-		{"a resend is answered as the first time", []step{
+		{"a resend gets the same outcome as the first time", []step{
 			granted1(), {1, renew(1, 2000), "OK claimed fence=1 attempt=1 lease@2001"},
 			{1, renew(1, 2000), "OK claimed fence=1 attempt=1 lease@2001"},
 		}},
@@ -58,7 +58,7 @@ func TestComplete(t *testing.T) {
 		{"unknown that ends at this very instant is stale", []step{
 			granted1(), lapsed1(1000), {11_000, complete(1, "done"), "STALE_FENCE"},
 		}},
-		{"the same response is answered as the first time", []step{
+		{"the same response gets the same outcome as the first time", []step{
 			granted1(), completed1(1), {9, complete(1, "done"), "OK completed fence=1 attempt=1 ends@10001 200:done"},
 		}},
 		{"another response is stale", []step{granted1(), completed1(1), {9, complete(1, "other"), "STALE_FENCE"}}},
@@ -73,7 +73,7 @@ func TestComplete(t *testing.T) {
 		}},
 		{"a body that was dropped is another response than an empty one", []step{
 			granted1(), {1, complete(1, ""), "OK completed fence=1 attempt=1 ends@10001 200:"},
-			{2, command(Kind_COMPLETE, "c", []change{fenced(1), answering(""), func(c *Command) { c.Response.BodyDropped = true }}), "STALE_FENCE"},
+			{2, command(Kind_COMPLETE, "c", []change{fenced(1), responding(""), func(c *Command) { c.Response.BodyDropped = true }}), "STALE_FENCE"},
 		}},
 	} {
 		s.run(t)
@@ -84,7 +84,7 @@ func TestRelease(t *testing.T) {
 	again := step{50, claim("B"), "GRANTED claimed fence=2 attempt=1 lease@1050"}
 	for _, s := range []script{
 		{"the key is absent at once", []step{granted1(), {1, release(1), "OK"}, again}},
-		{"a resend is answered as the first time", []step{granted1(), {1, release(1), "OK"}, {2, release(1), "OK"}, again}},
+		{"a resend gets the same outcome as the first time", []step{granted1(), {1, release(1), "OK"}, {2, release(1), "OK"}, again}},
 		{"a resend does not touch the next claim", []step{
 			granted1(), {1, release(1), "OK"}, again, {51, release(1), "OK"},
 			{52, claim("C"), "IN_FLIGHT claimed fence=2 attempt=1 lease@1050"},
@@ -92,7 +92,7 @@ func TestRelease(t *testing.T) {
 		{"a lapsed claim is released", []step{
 			granted1(block), {1000, release(1), "OK"}, {1000, claim("B"), "GRANTED claimed fence=2 attempt=1 lease@2000"},
 		}},
-		{"an unknown record is released, and a late answer is of no effect", []step{
+		{"an unknown record is released, and a late response is of no effect", []step{
 			granted1(block), failed1(1), {2, release(1), "OK"}, again, {51, complete(1, "done"), "STALE_FENCE"},
 			{52, claim("C"), "IN_FLIGHT claimed fence=2 attempt=1 lease@1050"},
 		}},
@@ -100,14 +100,14 @@ func TestRelease(t *testing.T) {
 			granted1(), takenOver(1000), {1001, release(1), "OK"},
 			{1002, claim("C"), "IN_FLIGHT claimed fence=2 attempt=2 lease@2000"},
 		}},
-		{"a grant that nobody is known to have", []step{granted1(attempt("me")), {1, release(1, ifUnanswered), "OK"}, again}},
+		{"a grant that nobody is known to have", []step{granted1(attempt("me")), {1, release(1, ifUndelivered), "OK"}, again}},
 		{"one that the same attempt has by now", []step{
 			granted1(attempt("me")), {1, claim("B", attempt("me")), "GRANTED repeated claimed fence=1 attempt=1 lease@1000"},
-			{2, release(1, ifUnanswered), "STALE_FENCE"}, {3, release(1), "OK"},
+			{2, release(1, ifUndelivered), "STALE_FENCE"}, {3, release(1), "OK"},
 		}},
-		{"one whose owner has failed", []step{granted1(block), failed1(1), {2, release(1, ifUnanswered), "STALE_FENCE"}}},
+		{"one whose owner has failed", []step{granted1(block), failed1(1), {2, release(1, ifUndelivered), "STALE_FENCE"}}},
 		{"one that was renewed", []step{
-			granted1(), {1, renew(1, 1000), "OK claimed fence=1 attempt=1 lease@1001"}, {2, release(1, ifUnanswered), "STALE_FENCE"},
+			granted1(), {1, renew(1, 1000), "OK claimed fence=1 attempt=1 lease@1001"}, {2, release(1, ifUndelivered), "STALE_FENCE"},
 		}},
 		{"a completed record is stale", []step{
 			granted1(), completed1(1), {2, release(1), "STALE_FENCE"},
@@ -127,7 +127,7 @@ func TestFail(t *testing.T) {
 			granted1(block), failed1(500), {501, claim("B"), "OUTCOME_UNKNOWN unknown fence=1 attempt=1 ends@10500"},
 		}},
 		{"a lease that ended does not matter", []step{granted1(), failed1(1000)}},
-		{"a resend is answered as the first time", []step{
+		{"a resend gets the same outcome as the first time", []step{
 			granted1(), failed1(1), {2, fail(1), "OK unknown fence=1 attempt=1 ends@10001"},
 		}},
 		{"after a noticed lapse it is as unknown as before", []step{
@@ -144,7 +144,7 @@ func TestFail(t *testing.T) {
 }
 
 func TestResolve(t *testing.T) {
-	done := answering("done")
+	done := responding("done")
 	for _, s := range []script{
 		{"a response completes an unknown record", []step{
 			granted1(block), failed1(1), {2, resolve("R", 1, done), "OK completed fence=1 attempt=1 ends@10002 200:done"},
@@ -153,10 +153,10 @@ func TestResolve(t *testing.T) {
 		{"a response completes a lapsed one that nobody noticed", []step{
 			granted1(block), {1000, resolve("R", 1, done), "OK completed fence=1 attempt=1 ends@11000 200:done"},
 		}},
-		{"the same response is answered as the first time", []step{
+		{"the same response gets the same outcome as the first time", []step{
 			granted1(block), failed1(1), {2, resolve("R", 1, done), "OK completed fence=1 attempt=1 ends@10002 200:done"},
 			{3, resolve("R", 1, done), "OK completed fence=1 attempt=1 ends@10002 200:done"},
-			{3, resolve("S", 1, answering("other")), "STALE_FENCE"},
+			{3, resolve("S", 1, responding("other")), "STALE_FENCE"},
 		}},
 		{"retry makes the key absent", []step{
 			granted1(block), failed1(1), {2, resolve("R", 1, retrying), "OK"},
@@ -165,7 +165,7 @@ func TestResolve(t *testing.T) {
 		{"retry of a lapsed claim that nobody noticed", []step{
 			granted1(block), {1000, resolve("R", 1, retrying), "OK"}, {1000, read(), "NOT_FOUND"},
 		}},
-		{"a resend of retry is answered as the first time, for five minutes", []step{
+		{"a resend of retry gets the same outcome as the first time, for five minutes", []step{
 			granted1(block), failed1(1), {2, resolve("R", 1, retrying), "OK"},
 			{3, resolve("R", 1, retrying), "OK"}, {3, resolve("S", 1, retrying), "NOT_FOUND"},
 			{2 + 299_999, resolve("R", 1, retrying), "OK"},
@@ -203,7 +203,7 @@ func TestForget(t *testing.T) {
 		{"by force it is gone, and its fence stale", []step{
 			granted1(), {1, forget("F", 1, forced), "OK"}, {2, complete(1, "done"), "STALE_FENCE"},
 		}},
-		{"a resend is answered as the first time, for five minutes", []step{
+		{"a resend gets the same outcome as the first time, for five minutes", []step{
 			granted1(), completed1(1), {2, forget("F", 1), "OK"}, {3, forget("F", 1), "OK"}, {3, forget("G", 1), "NOT_FOUND"},
 			{2 + 299_999, forget("F", 1), "OK"}, {2 + 300_000, forget("F", 1), "NOT_FOUND"},
 		}},

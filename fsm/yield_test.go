@@ -14,7 +14,7 @@ func TestLongReadsLetRequestsRun(t *testing.T) {
 	for n := range 400 {
 		namespaces.expect(create(fmt.Sprint(n), "id", namespace(fmt.Sprint("tenant-", n))), Code_CREATED)
 	}
-	bodies.expect(create("A", "id", answering(strings.Repeat("a", 8<<20))), Code_CREATED) // a few bytes when compressed
+	bodies.expect(create("A", "id", responding(strings.Repeat("a", 8<<20))), Code_CREATED) // a few bytes when compressed
 	for name, read := range map[string]func() error{
 		"a list that finds nothing": func() error {
 			_, _, err := keys.List(claim("").Namespace, ListQuery{State: State_UNKNOWN, Limit: 1})

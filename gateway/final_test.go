@@ -77,7 +77,7 @@ func TestAnAnswerThatSaysTryAgainIsNotFinal(t *testing.T) {
 			}
 			rec := g.record(key)
 			got := rec.GetState().String()
-			if rec.GetMarked() {
+			if rec.GetMaybeRan() {
 				got += " marked"
 			}
 			if got != c.want {

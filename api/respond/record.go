@@ -73,7 +73,7 @@ func ProblemOfOutcome(o *fsm.Outcome) error {
 		return protocol.CompletedWith(int(o.Record.GetResponse().GetStatus()))
 	case fsm.Code_CREDENTIAL_CHANGED: // the caller has sent this key before, with another token (fsm/subject.go)
 		// o.Record, if any, has the state of that request. A retry helps only while its outcome is open.
-		// A released key is UNKNOWN too, but the service is no longer asked about it (fsm/mark.go).
+		// A released key is UNKNOWN too, but the service is no longer asked about it (fsm/mayberan.go).
 		mayBeSettled := o.Record.GetState() == fsm.State_UNKNOWN && !o.Record.Released
 		if o.Record.GetState() == fsm.State_CLAIMED || mayBeSettled {
 			return protocol.CredentialChanged.WithRetry("the request may have run under an earlier token, and its outcome is not known yet: do not use a new key, but send the same request again later")

@@ -82,7 +82,7 @@ func (a ResponseRules) MeaningOf(status int, h http.Header) Meaning {
 
 // MayHaveRunAnyway reports whether the work may have been done although the answer means
 // NothingDone, as after a 500 with Retry. The key is then flagged "may have run" when it is released.
-// A retry still runs, but the key cannot be cancelled, and its purchase still counts (fsm/mark.go).
+// A retry still runs, but the key cannot be cancelled, and its purchase still counts (fsm/mayberan.go).
 func (a ResponseRules) MayHaveRunAnyway(status int, h http.Header) bool {
 	return a.Retry && status >= http.StatusInternalServerError && !saysNone(h)
 }

@@ -208,10 +208,10 @@ func (x exchange) abandon(request []byte) {
 			continue
 		}
 		rec := o.Record
-		if rec.GetState() == fsm.State_COMPLETED || rec.GetAnswered() || rec.GetFailed() || string(rec.GetRequestId()) != string(request) {
+		if rec.GetState() == fsm.State_COMPLETED || rec.GetDelivered() || rec.GetFailed() || string(rec.GetRequestId()) != string(request) {
 			return
 		}
-		_, _ = x.propose(&fsm.Command{Kind: fsm.Kind_RELEASE, Fence: rec.Fence, Unanswered: true})
+		_, _ = x.propose(&fsm.Command{Kind: fsm.Kind_RELEASE, Fence: rec.Fence, Undelivered: true})
 	}
 }
 
@@ -228,7 +228,7 @@ func (x exchange) serve(client context.Context, call *history.Call, c *fsm.Comma
 		return &history.Answer{Status: protocol.Unavailable.Status, Problem: protocol.Unavailable.Slug}
 	}
 	if o.Code == fsm.Code_GRANTED && client.Err() != nil {
-		_, _ = x.propose(&fsm.Command{Kind: fsm.Kind_RELEASE, Fence: o.Record.Fence, Unanswered: true})
+		_, _ = x.propose(&fsm.Command{Kind: fsm.Kind_RELEASE, Fence: o.Record.Fence, Undelivered: true})
 	}
 	if call.Kind == history.Get && o.Code == fsm.Code_OK {
 		x.mu.Lock()

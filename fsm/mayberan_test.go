@@ -22,12 +22,12 @@ func (r *rig) expect(c *Command, want Code) *Outcome {
 	return o
 }
 
-func TestAKeyThatMayHaveRunKeepsItsMark(t *testing.T) {
+func TestAKeyThatMayHaveRunKeepsItsRecord(t *testing.T) {
 	again := func(changes ...change) *Command { return claim("again", append(changes, sameAs("p", 5000, true))...) }
 	for name, later := range map[string][]*Command{
 		"the attempt is released after its lease has expired": {release(1)},
 		"the next attempt is released":                        {again(), release(2)},
-		"the next grant is not delivered":                     {again(), release(2, ifUnanswered)},
+		"the next grant is not delivered":                     {again(), release(2, ifUndelivered)},
 		"the attempt reported that it does not know":          {fail(1), again(), release(2)},
 		"the next attempt has another policy":                 {again(block), release(2)},
 		"the service says that the next attempt did nothing":  {again(block), fail(2), release(2), release(2)},
@@ -42,13 +42,13 @@ func TestAKeyThatMayHaveRunKeepsItsMark(t *testing.T) {
 				t.Errorf("%d keys are blocked", blocked)
 			}
 			if o := r.expect(claim("last", block, sameAs("p", 5000, true)), Code_GRANTED); !o.Record.MayHaveRun() {
-				t.Errorf("the next grant has no mark: %s", brief(o))
+				t.Errorf("the next grant lacks MaybeRan: %s", brief(o))
 			}
 		})
 	}
 }
 
-func TestOnlyTheTTLAndOperatorsClearTheMark(t *testing.T) {
+func TestOnlyTheTTLAndOperatorsClearMaybeRan(t *testing.T) {
 	for name, clear := range map[string]func(*rig){
 		"ttl":     func(r *rig) { r.at(10_000) },
 		"resolve": func(r *rig) { r.expect(resolve("R", 1, retrying), Code_OK) },
@@ -65,11 +65,11 @@ func TestOnlyTheTTLAndOperatorsClearTheMark(t *testing.T) {
 	}
 }
 
-func TestAnAttemptThatDidNothingLeavesNoMark(t *testing.T) {
+func TestAnAttemptThatDidNothingLeavesNoRecord(t *testing.T) {
 	r := newCallerRig(t)
 	r.apply(claim("A"), release(1))
 	r.do(claim("B"))
-	r.at(1500).do(release(2, ifUnanswered))
+	r.at(1500).do(release(2, ifUndelivered))
 	r.apply(claim("C", block), fail(3), release(3))
 	r.expect(cancel("D"), Code_OK)
 }
@@ -84,12 +84,12 @@ func TestAReleasedKeyIsFreeForAnotherRequest(t *testing.T) {
 }
 
 // Nodes of release 0.3.0 apply the same entries.
-func TestThereIsNoMarkBelowCallerLevel(t *testing.T) {
+func TestThereIsNoMaybeRanBelowCallerLevel(t *testing.T) {
 	r := newRig(t)
 	r.do(&Command{Kind: Kind_FEATURE_LEVEL, Level: CallerLevel - 1})
 	r.apply(claim("A"), claim("A", key("k2")))
 	r.at(1500).apply(claim("B"), claim("B", key("k2")), release(3))
-	if rec := r.lookup("k"); rec != nil || r.lookup("k2").Marked {
+	if rec := r.lookup("k"); rec != nil || r.lookup("k2").MaybeRan {
 		t.Errorf("the records are %v and %v", rec, r.lookup("k2"))
 	}
 	r.do(&Command{Kind: Kind_FEATURE_LEVEL, Level: CallerLevel})
@@ -125,9 +125,9 @@ func TestACancellationDoubtsAfterARestore(t *testing.T) {
 	r.expect(cancel("C", key("late")), Code_OK)
 }
 
-// A 429 is only recorded for a service that answers so after it has charged.
+// A 429 is only recorded for a service that sends it after it has charged.
 func TestARecordedRequestToRetryIsAPurchase(t *testing.T) {
 	r := newCallerRig(t)
-	r.apply(buy("a"), answered("a", 1, 429))
+	r.apply(buy("a"), completeWith("a", 1, 429))
 	r.expect(buy("b"), Code_SAME_REQUEST)
 }
