@@ -77,7 +77,7 @@ type admin struct {
 	raft       *consensus
 	ready      *readiness
 	peers      *peer.Transport
-	links      *rpc.Links
+	conns      *rpc.Conns
 	failover   *failover
 	committer  *committer
 	membership *membership
@@ -222,7 +222,7 @@ func (a *admin) runOnLeader(ctx context.Context, req adminRequest) error {
 
 func (a *admin) askLeader(ctx context.Context, leader string, req adminRequest) error {
 	var answer adminAnswer
-	switch err := a.links.To(leader).AskJSON(ctx, rpc.FrameAdmin, req, &answer); {
+	switch err := a.conns.To(leader).AskJSON(ctx, rpc.FrameAdmin, req, &answer); {
 	case errors.Is(err, rpc.ErrNotSent):
 		return errNotLeader
 	case errors.Is(err, rpc.ErrBroken):

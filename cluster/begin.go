@@ -14,7 +14,7 @@ import (
 
 // A command takes this way, from the node that gets it to its outcome:
 //
-//	Begin      answers a retry from this node's own state, and waits for a key that is in flight
+//	Begin      replays a retry from this node's own state, and waits for a key that is in flight
 //	           A new key then waits in line
 //	Propose    is the entry for all other commands
 //	commit     finds the leader, and repeats the command until its outcome is certain
@@ -23,13 +23,13 @@ import (
 //
 // fsm/fsm.proto explains the fields of commands and outcomes, and fsm/level.go the feature levels.
 
-// Begin runs a CLAIM, a CREATE or a CANCEL. Most retries are answered from this node's own state
+// Begin runs a CLAIM, a CREATE or a CANCEL. Most retries are replayed from this node's own state
 // (local.go), everything else goes through the log.
 //
 // If another request has claimed the key, Begin waits for the end of that claim, up to wait. Then
 // it begins again under a new request id, so a waiting request may become the one that runs.
 //
-// ErrFull: the key is new, and there is no room for it.
+// ErrFull: the key is new, and the store is full.
 //
 // *shed.Refusal: the key is new, and this node is overloaded. Nothing was stored.
 //
@@ -49,7 +49,7 @@ func (n *Node) Begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*
 	return o, err
 }
 
-// Replay answers a retry from this node's own state, or returns nil. Begin does that too. Call
+// Replay decides a retry from this node's own state, or returns nil. Begin does that too. Call
 // Replay first only to skip work that a replay does not need, such as making the response of a CREATE.
 func (n *Node) Replay(c *fsm.Command) *fsm.Outcome {
 	if n.ready.checkRemoved() != nil {
@@ -72,7 +72,7 @@ func (n *Node) begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*
 		if o != nil || err != nil {
 			return n.met.count(o), err
 		}
-		if err := n.checkRoom(ctx, c); err != nil {
+		if err := n.checkQuota(ctx, c); err != nil {
 			return nil, err
 		}
 		if wait > 0 && changed == nil {
@@ -127,9 +127,9 @@ func (n *Node) replay(ctx context.Context, c *fsm.Command, r rpc.Result) (*fsm.O
 	return &fsm.Outcome{Code: fsm.Code_REPLAY, Record: rec, Time: r.Outcome.Time, Former: r.Outcome.Former}, nil
 }
 
-// checkRoom returns ErrFull if the store is full and c needs a new key. Keys that have a record
+// checkQuota returns ErrFull if the store is full and c needs a new key. Keys that have a record
 // keep working.
-func (n *Node) checkRoom(ctx context.Context, c *fsm.Command) error {
+func (n *Node) checkQuota(ctx context.Context, c *fsm.Command) error {
 	if !n.quota.full.Load() {
 		return nil
 	}
@@ -150,10 +150,10 @@ func (n *Node) checkRoom(ctx context.Context, c *fsm.Command) error {
 
 // A node has at most three full log entries of new keys on their way: one to the leader, one in its queue, and one
 // that is being committed. So a command weighs its size, but at most an entry, and at least so much that 2,048 fill
-// the room. Package shed explains how the others wait.
+// the capacity. Package shed explains how the others wait.
 const (
-	newKeysRoom  = 3 * maxBatchBytes
-	minKeyWeight = newKeysRoom / (2 * maxBatchCommands)
+	newKeysCapacity = 3 * maxBatchBytes
+	minKeyWeight    = newKeysCapacity / (2 * maxBatchCommands)
 )
 
 // NewKeys returns the gate at which creates and claims of new keys wait at this node.

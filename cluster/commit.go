@@ -82,7 +82,7 @@ type committer struct {
 	ready    *readiness
 	waiters  *waiters
 	peers    *peer.Transport
-	links    *rpc.Links
+	conns    *rpc.Conns
 	pinger   *pinger
 	cutOff   func() bool   // Node.CutOff
 	level    atomic.Uint32 // a feature level that the cluster has reached
@@ -155,7 +155,7 @@ func (cm *committer) commit(ctx context.Context, c *fsm.Command) (rpc.Result, er
 
 // encode sets c.NotAfter, the caller's deadline in cluster time, and c.Term, and encodes c.
 //
-// Because of the term, no copy of c can take effect after another copy was answered:
+// Because of the term, no copy of c can take effect after another copy got its outcome:
 //
 //   - A copy has no effect in an entry of another term, and terms never fall along the log. So a
 //     copy of an earlier term comes first.
@@ -187,7 +187,7 @@ func (cm *committer) send(ctx context.Context, leader string, changed <-chan str
 		}
 	}
 	startedAt := time.Now()
-	ch, forget, err := cm.links.To(leader).Call(ctx, rpc.FramePropose, encoded)
+	ch, forget, err := cm.conns.To(leader).Call(ctx, rpc.FramePropose, encoded)
 	if err != nil {
 		return rpc.Result{Verdict: rpc.NotApplied} // it did not leave this node
 	}
@@ -215,7 +215,7 @@ func (cm *committer) send(ctx context.Context, leader string, changed <-chan str
 // Suppose that copy completed the record, and the record has expired since. Then this copy finds
 // nothing to settle, although c has succeeded.
 //
-// A RESOLVE with Retry is exempt: the state machine answers all its copies with the first outcome.
+// A RESOLVE with Retry is exempt: the state machine gives all its copies the first outcome.
 func maybeSettledBefore(c *fsm.Command, o *fsm.Outcome) bool {
 	settles := c.Kind == fsm.Kind_COMPLETE || c.Kind == fsm.Kind_FAIL || c.Kind == fsm.Kind_RESOLVE && !c.Retry
 	return settles && (o.Code == fsm.Code_STALE_FENCE || o.Code == fsm.Code_NOT_FOUND)
@@ -241,7 +241,7 @@ func (cm *committer) apply(ctx context.Context, c *fsm.Command) (*fsm.Outcome, e
 }
 
 // awaitAllApplied waits until the other nodes have applied everything that was committed before the
-// call. It does not wait for nodes that are not ready or do not answer, but returns their ids.
+// call. It does not wait for nodes that are not ready or do not respond, but returns their ids.
 func (cm *committer) awaitAllApplied(ctx context.Context) (behind []string, _ error) {
 	if err := cm.barrier(ctx); err != nil {
 		return nil, err
@@ -249,11 +249,11 @@ func (cm *committer) awaitAllApplied(ctx context.Context) (behind []string, _ er
 	index := cm.state.Applied()
 	for _, node := range cm.state.Meta().OtherNodes(cm.cfg.NodeID) {
 		for tries := 0; ; tries++ {
-			answer, err := cm.pinger.ping(ctx, node.Id, ping{})
-			if err == nil && answer.Applied >= index {
+			status, err := cm.pinger.ping(ctx, node.Id, ping{})
+			if err == nil && status.Applied >= index {
 				break
 			}
-			if err != nil || !answer.Ready {
+			if err != nil || !status.Ready {
 				behind = append(behind, node.Id)
 				break
 			}
@@ -310,7 +310,7 @@ func (cm *committer) releaseUnused(requestID []byte, place fsm.Key) bool {
 	return false // the next try sees whether it was released
 }
 
-// keepReleasing repeats the release of a grant whose client has disconnected, until the log has answered it. No client
+// keepReleasing repeats the release of a grant whose client has disconnected, until it is committed. No client
 // would repeat it, so an outage that outlasts one try would block a key although nothing has run.
 func (cm *committer) keepReleasing(place fsm.Key, fence uint64) {
 	cm.spawn(func() {
@@ -328,11 +328,11 @@ func (cm *committer) releaseUndelivered(place fsm.Key, fence uint64) error {
 	return err
 }
 
-// A node that is cut off from its peers still answers its callers, but commits nothing. It cannot
+// A node that is cut off from its peers still responds to its callers, but commits nothing. It cannot
 // know whether the others have a majority, so a command normally waits there for 10 s. A caller
 // that knows other nodes says so (Failover), and then gets its error after 1 s:
 //
-//	0.0 s   n1 loses its links to n2 and n3, and takes a claim
+//	0.0 s   n1 loses its connections to n2 and n3, and takes a claim
 //	0.4 s   n2 and n3 have a leader
 //	0.5 s   n1 has heard no leader for too long: it is cut off
 //	1.0 s   n1 gives up, and the caller sends the claim to n2, with the same attempt id
@@ -340,7 +340,7 @@ func (cm *committer) releaseUndelivered(place fsm.Key, fence uint64) error {
 // Without a majority anywhere, the caller spends 1 s at each node in turn, until it times out. A
 // node whose commits are only slow is not cut off, and keeps the command.
 //
-// The claim at n1 may have been applied before the links were lost. The attempt id then gets the caller
+// The claim at n1 may have been applied before the connections were lost. The attempt id then gets the caller
 // the same grant from n2. Once n1 is connected again, it releases its claim only if nobody got that
 // grant: abandon explains why that is safe.
 //

@@ -48,7 +48,7 @@ func TestACommandDoesNotWaitForWhoLedBefore(t *testing.T) {
 		n := newNode(Config{NodeID: "self"}.withDefaults())
 		defer n.cancel()
 		n.connectParts(unapplied{})
-		n.links.Dial, _ = pipes()
+		n.conns.Dial, _ = pipes()
 		n.raft.leader.set("old")
 		leader, changed := n.raft.leader.get()
 		n.raft.leader.set("new") // before the command is sent
@@ -161,7 +161,7 @@ func TestACommandThatNobodyUnderstandsIsRefusedAndStopsNobody(t *testing.T) {
 			"a level of later":       ofLevel,
 			"one that is cut in two": known[:1],
 		} {
-			f, err := c.nodes[follower].links.To(c.peers[leader].ID).Ask(t.Context(), rpc.FramePropose, command)
+			f, err := c.nodes[follower].conns.To(c.peers[leader].ID).Ask(t.Context(), rpc.FramePropose, command)
 			if err != nil {
 				t.Fatalf("%s: %v", name, err)
 			}

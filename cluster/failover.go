@@ -20,7 +20,7 @@ type failover struct {
 	*process
 	raft      *consensus
 	peers     *peer.Transport
-	links     *rpc.Links
+	conns     *rpc.Conns
 	pinger    *pinger
 	health    *health
 	history   *leaderHistory
@@ -144,7 +144,7 @@ func (f *failover) isDead(leader string) bool {
 // reaches reports whether this node can send commands to the leader. Under load a ping may time out
 // behind large commands, so any data from the leader during the ping counts too.
 func (f *failover) reaches(leader string) bool {
-	received := &f.links.To(leader).Received
+	received := &f.conns.To(leader).Received
 	before := received.Load()
 	_, err := f.pinger.ping(f.context, leader, ping{})
 	if err == nil || received.Load() != before {

@@ -65,7 +65,7 @@ type pong struct {
 // pinger sends pings, and remembers the last answer of each peer.
 type pinger struct {
 	*process            // cfg, log and backOff
-	links    *rpc.Links // the connections to the peers
+	conns    *rpc.Conns // the connections to the peers
 	contacts sync.Map   // the last contact with each peer, by node id
 }
 
@@ -75,7 +75,7 @@ func (p *pinger) ping(ctx context.Context, id string, question ping) (answer pon
 	question.From = p.cfg.NodeID
 	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
 	defer cancel()
-	if err := p.links.To(id).AskJSON(ctx, rpc.FramePing, question, &answer); err != nil {
+	if err := p.conns.To(id).AskJSON(ctx, rpc.FramePing, question, &answer); err != nil {
 		return pong{}, err
 	}
 	report := election.Report{Fitness: answer.Fitness, Sync: time.Duration(answer.Sync) * time.Millisecond, CutOff: answer.CutOffFrom == p.cfg.NodeID}

@@ -23,12 +23,12 @@ const (
 // at a time, and the commands that arrive meanwhile share the next one. With two in flight, there
 // would be more entries with fewer commands each, and 64 callers would get a tenth less throughput.
 //
-// When an entry is answered, most of its callers return at once with their next command. The next
+// When an entry is applied, most of its callers return at once with their next command. The next
 // entry waits for some of them, because an entry has a high fixed cost: three syncs, and a dozen
 // hops between goroutines and processes. It waits for three fifths of the commands that are queued
-// or were just answered:
+// or were just applied:
 //
-//	50 answered, 10 queued   sent once (50 + 10) * 3/5 = 36 are queued
+//	50 applied, 10 queued   sent once (50 + 10) * 3/5 = 36 are queued
 //
 // It waits for at most half as long as the last entry took, and at most 5 ms. If it waited for
 // fewer commands, there would be more entries. If it waited for more, the disks would be idle for
@@ -56,7 +56,7 @@ func newProposer(ctx context.Context, r *raft.Raft, stamp func() (int64, bool), 
 	return p
 }
 
-// propose queues a command. If the proposer is not open, or the queue is full, it answers the
+// propose queues a command. If the proposer is not open, or the queue is full, it reports the
 // command at once as not applied.
 func (p *proposer) propose(pr proposal) {
 	if p.repeats.join(&pr) {
@@ -78,7 +78,7 @@ func (p *proposer) propose(pr proposal) {
 	p.mu.Unlock()
 }
 
-// setOpen opens or closes the proposer for commands. Closing answers the queued ones as not
+// setOpen opens or closes the proposer for commands. Closing reports the queued ones as not
 // applied, so their senders look for another leader. Once the node stops, it stays closed.
 func (p *proposer) setOpen(open bool) {
 	p.mu.Lock()
@@ -110,8 +110,8 @@ func (p *proposer) run() {
 	}
 }
 
-// dropExpired removes the commands that are past their NotAfter from the queue, and answers them as the state machine
-// would. In the log they would have no effect, and could keep a cluster down. Suppose that it stores 10 commands a second:
+// dropExpired removes the commands that are past their NotAfter from the queue, and gives them the outcome that the state
+// machine would. In the log they would have no effect, and could keep a cluster down. Suppose that it stores 10 commands a second:
 //
 //	 0 s   120 commands are queued, each with a timeout of 10 s
 //	10 s   the last 20 expire. Their callers' retries would wait for 2 s behind them, and more of those would expire
@@ -142,12 +142,12 @@ func (p *proposer) nextBatch() []proposal {
 	return p.queue.removeBatch()
 }
 
-// proposeBatch gives an entry to raft, and waits until it is applied. Its commands are then
-// answered in the background, so that the next entry can be sent.
+// proposeBatch gives an entry to raft, and waits until it is applied. Its commands then get their
+// results in the background, so that the next entry can be sent.
 func (p *proposer) proposeBatch(batch []proposal) {
 	now, ok := p.stamp()
 	if !ok { // the leader waits for a majority's clocks. The commands are not applied, so their senders repeat them
-		p.wg.Go(func() { answerBatch(batch, nil, raft.ErrNotLeader) })
+		p.wg.Go(func() { finishBatch(batch, nil, raft.ErrNotLeader) })
 		signal(p.wake)
 		return
 	}
@@ -164,15 +164,15 @@ func (p *proposer) proposeBatch(batch []proposal) {
 	if err == nil {
 		p.met.commitSeconds.Observe(took.Seconds())
 	}
-	p.wg.Go(func() { answerBatch(batch, future, err) })
+	p.wg.Go(func() { finishBatch(batch, future, err) })
 	p.gather(len(batch), took)
 }
 
 // gather makes the next entry wait for more commands (see proposer), unless enough are queued.
-func (p *proposer) gather(answered int, took time.Duration) {
+func (p *proposer) gather(applied int, took time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	wanted := (p.queue.length + answered) * 3 / 5
+	wanted := (p.queue.length + applied) * 3 / 5
 	if p.queue.length >= wanted {
 		signal(p.wake)
 		return
@@ -187,8 +187,8 @@ func (p *proposer) stopGathering() {
 	p.wanted = 0
 }
 
-// answerBatch answers each command of an entry, given raft's error for the entry.
-func answerBatch(batch []proposal, future raft.ApplyFuture, err error) {
+// finishBatch gives each command of an entry its result, given raft's error for the entry.
+func finishBatch(batch []proposal, future raft.ApplyFuture, err error) {
 	var outcomes []*fsm.Outcome // none if the node is stopping
 	if err == nil {
 		outcomes, _ = future.Response().([]*fsm.Outcome)

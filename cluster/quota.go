@@ -15,7 +15,7 @@ import (
 	"github.com/onced/onced/cluster/status"
 )
 
-// quota measures how much room the store has. While it is full, Node.checkRoom refuses new keys.
+// quota measures how much room the store has. While it is full, Node.checkQuota refuses new keys.
 type quota struct {
 	*process
 	raft  *consensus

@@ -30,7 +30,7 @@ func scriptedLeader(t *testing.T, replies ...reply) (n *Node, sent func() [][]by
 	n.raft.term = func() uint64 { return 7 }
 	n.clock.SetAnnounced(time.Now().UnixMilli())
 	dial, far := pipes()
-	n.links.Dial = dial
+	n.conns.Dial = dial
 	n.raft.leader.set("leader")
 	var payloads [][]byte
 	ended := make(chan struct{})

@@ -144,7 +144,7 @@ func neededIfRoom(neededFrom func() (uint64, bool), free *int64, log *slog.Logge
 	return index, needed
 }
 
-// The code below is the node's side of a damaged store. state/damage.go explains the report and the mark.
+// The code below is the node's side of a damaged store. state/damage.go explains when damage is only reported.
 
 // checkIntact returns an error that is ErrDamaged if the store is marked as damaged. Such a node does not
 // even forward commands: it applies nothing, so its tokens and its feature level are out of date.
@@ -174,8 +174,8 @@ func (n *Node) leaveToIntact() {
 		return // raft asks for the snapshot again
 	}
 	for _, target := range n.transfers.targets() {
-		answer, err := n.pinger.ping(n.context, string(target.ID), ping{})
-		if err == nil && answer.Ready && !answer.StoreDamaged && n.transfers.toVoter(n.context, string(target.ID)) == nil {
+		status, err := n.pinger.ping(n.context, string(target.ID), ping{})
+		if err == nil && status.Ready && !status.StoreDamaged && n.transfers.toVoter(n.context, string(target.ID)) == nil {
 			return
 		}
 	}

@@ -166,9 +166,9 @@ func TestSealCutShort(t *testing.T) {
 		}
 		s = mustOpen(t, dir, "wal", small(t))
 	}
-	// The append was never acknowledged. The mark says how far the log has reached on disk, so set
+	// The append was never acknowledged. The high-water index says how far the log has reached on disk, so set
 	// it back to the entry before.
-	m, err := openMark(dir, false)
+	m, err := openHighWater(dir, false)
 	check(t, err)
 	check(t, m.lower(index-1))
 	check(t, m.file.Close())
@@ -206,7 +206,7 @@ func (memory) Close() error { return nil }
 
 func memoryStore(t *testing.T, b raft.LogStore, o Options) *Store {
 	t.Helper()
-	m, err := openMark(t.TempDir(), false)
+	m, err := openHighWater(t.TempDir(), false)
 	check(t, err)
 	t.Cleanup(func() { check(t, m.file.Close()) })
 	closing, ok := b.(Backend)

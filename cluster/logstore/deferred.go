@@ -21,7 +21,7 @@ import (
 //
 //   - It is not applied: see Await.
 //   - No peer learns that it is committed: see DurableCommit.
-//   - Messages of peers wait before they reach raft: see WaitDurable. Otherwise raft's answer could
+//   - Messages of peers wait before they reach raft: see WaitDurable. Otherwise raft's response could
 //     tell a peer that this node has stored the entry.
 //
 // One append is deferred at a time. Whatever else changes the log waits for it.

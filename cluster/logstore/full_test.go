@@ -10,7 +10,7 @@ import (
 	"github.com/hashicorp/raft-wal/types"
 )
 
-// fullDisk has no room for another file while full is set.
+// fullDisk has no space for another file while full is set.
 type fullDisk struct {
 	types.VFS
 	full atomic.Bool

@@ -50,12 +50,12 @@ func FuzzSegments(f *testing.F) {
 	})
 }
 
-// FuzzMark checks that a mark is read as it was written, or refused.
-func FuzzMark(f *testing.F) {
-	f.Add((&mark{kind: 'w', index: 77}).encode())
+// FuzzHighWater checks that a high-water index is read as it was written, or refused.
+func FuzzHighWater(f *testing.F) {
+	f.Add((&highWater{kind: 'w', index: 77}).encode())
 	f.Add([]byte{})
 	f.Fuzz(func(t *testing.T, data []byte) {
-		m := &mark{}
+		m := &highWater{}
 		if err := m.decode(bytes.NewReader(data)); err == nil && binary.BigEndian.Uint64(data[8:]) != m.index {
 			t.Errorf("%x is read as entry %d", data, m.index)
 		}

@@ -14,8 +14,8 @@ import (
 	"github.com/onced/onced/internal/durable"
 )
 
-// The directory of a log has these files, and the mark. The mark is a small file with the last
-// index and the library that keeps the log. It shows if the end of the log was lost (mark.go).
+// The directory of a log has these files, and highWaterFile. That is a small file with the last
+// index and the library that keeps the log. It shows if the end of the log was lost (highwater.go).
 const (
 	boltFile     = "log.db"    // the entries, if raft-boltdb keeps them
 	stableFile   = "stable.db" // raft's term and vote
@@ -32,7 +32,7 @@ func Open(dir string, o Options) (*Store, error) {
 	if err := checkFiles(dir); err != nil {
 		return nil, fmt.Errorf("open log %s: %w", dir, err)
 	}
-	m, err := openMark(dir, o.Bolt)
+	m, err := openHighWater(dir, o.Bolt)
 	if err != nil {
 		return nil, fmt.Errorf("open log %s: %w", dir, err)
 	}
@@ -55,10 +55,10 @@ func Open(dir string, o Options) (*Store, error) {
 	return s, nil
 }
 
-// checkFiles refuses a log that has lost its list of segments, or its mark, which is the first file to be created.
+// checkFiles refuses a log that has lost its list of segments, or highWaterFile, which is the first file to be created.
 func checkFiles(dir string) error {
-	if !exists(dir, markFile) && (exists(dir, boltFile) || exists(dir, segmentsFile) || exists(dir, stableFile)) {
-		return fmt.Errorf("%w: the file %s is missing", ErrCorrupt, markFile)
+	if !exists(dir, highWaterFile) && (exists(dir, boltFile) || exists(dir, segmentsFile) || exists(dir, stableFile)) {
+		return fmt.Errorf("%w: the file %s is missing", ErrCorrupt, highWaterFile)
 	}
 	return checkListed(dir)
 }
@@ -83,7 +83,7 @@ func checkListed(dir string) error {
 
 // Files returns the paths of all files that the log in dir may need now. Not all of them exist.
 func Files(dir string) (paths []string) {
-	names := []string{markFile, stableFile, boltFile, segmentsFile}
+	names := []string{highWaterFile, stableFile, boltFile, segmentsFile}
 	list, _ := (&segmentList{dir: dir}).read() // a start reports a list that cannot be read
 	for _, info := range list.Segments {
 		names = append(names, segment.FileName(info))
@@ -94,13 +94,13 @@ func Files(dir string) (paths []string) {
 	return paths
 }
 
-// openMark opens the mark in dir, or creates it.
-func openMark(dir string, bolt bool) (*mark, error) {
-	m := &mark{kind: walKind}
+// openHighWater opens the high-water index in dir, or creates it.
+func openHighWater(dir string, bolt bool) (*highWater, error) {
+	m := &highWater{kind: walKind}
 	if bolt {
 		m.kind = boltKind
 	}
-	path := filepath.Join(dir, markFile)
+	path := filepath.Join(dir, highWaterFile)
 	if !exists(path) {
 		if err := durable.WriteFile(path, m.encode()); err != nil {
 			return nil, err
@@ -111,18 +111,18 @@ func openMark(dir string, bolt bool) (*mark, error) {
 		return nil, err
 	}
 	m.file = f
-	// Sync the mark: the last process may have lowered it, and died before its sync. Otherwise we might
-	// delete entries from the log's end, and a power cut bring back the higher mark: they would look lost.
+	// Sync the high-water index: the last process may have lowered it, and died before its sync. Otherwise we might
+	// delete entries from the log's end, and a power cut bring back the higher one: they would look lost.
 	if err := errors.Join(m.decode(f), f.Sync()); err != nil {
 		return nil, errors.Join(err, f.Close())
 	}
 	return m, nil
 }
 
-// readMark returns a copy of the mark in dir. If there is none, its index is 0.
-func readMark(dir string) (*mark, error) {
-	data, err := os.ReadFile(filepath.Join(dir, markFile))
-	m := &mark{file: fileCopy(data)}
+// readHighWater returns a copy of the high-water index in dir. If there is none, it is 0.
+func readHighWater(dir string) (*highWater, error) {
+	data, err := os.ReadFile(filepath.Join(dir, highWaterFile))
+	m := &highWater{file: fileCopy(data)}
 	if errors.Is(err, os.ErrNotExist) {
 		return m, nil
 	}

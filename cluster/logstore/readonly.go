@@ -25,7 +25,7 @@ func OpenReadOnly(dir string) (s *Store, err error) {
 	if err := checkFiles(dir); err != nil {
 		return nil, err
 	}
-	m, err := readMark(dir)
+	m, err := readHighWater(dir)
 	if err != nil {
 		return nil, err
 	}

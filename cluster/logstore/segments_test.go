@@ -40,7 +40,7 @@ func TestSegmentsWithoutTheirListAreKept(t *testing.T) {
 	check(t, os.Remove(filepath.Join(dir, "00000000000000000001-0000000000000000.wal")))
 	s := mustOpen(t, dir, "wal", small(t)) // as after a crash during the first start
 	fill(t, s, 1, 200)
-	check(t, s.mark.set(0)) // as after a power cut
+	check(t, s.highWater.set(0)) // as after a power cut
 	check(t, s.Close())
 
 	check(t, os.Rename(list, aside))

@@ -39,10 +39,10 @@ var errOtherLog = errors.New("it does not match the store")
 // damage says why the log may have had more entries. err is the error of visit.
 func ReadStopped(dir string, end StateEnd, visit func(*raft.Log) error) (damage, err error) {
 	r := &stoppedReader{dir: dir, file: dir, end: end, last: end.Index, term: end.Term, visit: visit}
-	var m mark
-	data, markErr := os.ReadFile(filepath.Join(dir, markFile))
-	if markErr == nil {
-		markErr = m.decode(bytes.NewReader(data))
+	var m highWater
+	data, highWaterErr := os.ReadFile(filepath.Join(dir, highWaterFile))
+	if highWaterErr == nil {
+		highWaterErr = m.decode(bytes.NewReader(data))
 	}
 	if m.kind == boltKind || exists(dir, boltFile) {
 		damage = r.readBolt()
@@ -55,9 +55,9 @@ func ReadStopped(dir string, end StateEnd, visit func(*raft.Log) error) (damage,
 	case errors.Is(damage, errOtherLog) && end.Installed:
 		return nil, nil
 	case damage != nil:
-	case markErr != nil:
-		return fmt.Errorf("the end of the Raft log is unknown: %w", markErr), nil
-	case r.last < max(m.index, r.highest): // after a power cut, the mark may be behind the log
+	case highWaterErr != nil:
+		return fmt.Errorf("the end of the Raft log is unknown: %w", highWaterErr), nil
+	case r.last < max(m.index, r.highest): // after a power cut, the high-water index may be behind the log
 		damage = fmt.Errorf("entry %d is missing or damaged, and the log had reached entry %d", r.last+1, max(m.index, r.highest))
 	case r.last == 0:
 		damage = errors.New("it is empty")
@@ -119,7 +119,7 @@ func (r *stoppedReader) readBolt() error {
 	})
 }
 
-// readSegments reads raft-wal's files. reached is the index in the mark.
+// readSegments reads raft-wal's files. reached is the high-water index.
 func (r *stoppedReader) readSegments(reached uint64) error {
 	segments := findSegments(r.dir)
 	for i, info := range segments {
@@ -156,7 +156,7 @@ func findSegments(dir string) (found []types.SegmentInfo) {
 	if list, err := (&segmentList{dir: dir}).read(); err == nil && len(list.Segments) > 0 {
 		return list.Segments
 	}
-	files, _ := os.ReadDir(dir) // the mark shows what is missing
+	files, _ := os.ReadDir(dir) // the high-water index shows what is missing
 	for _, f := range files {
 		var info types.SegmentInfo
 		if _, err := fmt.Sscanf(f.Name(), "%d-%x.wal", &info.BaseIndex, &info.ID); err == nil && segmentName.MatchString(f.Name()) {

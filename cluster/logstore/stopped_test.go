@@ -32,26 +32,26 @@ func TestAStoppedLogIsReadAsFarAsItIsConsecutive(t *testing.T) {
 	segments := findSegments(origin)
 	at20 := StateEnd{Index: 20, Term: 1}
 	for name, tc := range map[string]struct {
-		end     StateEnd
-		remove  string
-		zero    uint64 // the entry whose frame is overwritten
-		mark    uint64 // if set, the mark has stayed at this entry
-		last    uint64
-		damaged bool
+		end       StateEnd
+		remove    string
+		zero      uint64 // the entry whose frame is overwritten
+		highWater uint64 // if set, the high-water index has stayed at this entry
+		last      uint64
+		damaged   bool
 	}{
-		"intact":                 {end: at20, last: 100},
-		"for an empty state":     {last: 100},
-		"no list":                {end: at20, remove: segmentsFile, last: 100},
-		"no mark":                {end: at20, remove: markFile, last: 100, damaged: true},
-		"no old file":            {end: at20, remove: segment.FileName(segments[0]), last: 100},
-		"no later file":          {end: at20, remove: segment.FileName(segments[2]), last: segments[2].BaseIndex - 1, damaged: true},
-		"old entry damaged":      {end: at20, zero: 20, last: 100},
-		"later entry damaged":    {end: at20, zero: 40, last: 39, damaged: true},
-		"damage after the mark":  {end: at20, mark: 90, zero: 99, last: 98, damaged: true},
-		"older than the state":   {end: StateEnd{Index: 120, Term: 2}, last: 120, damaged: true},
-		"of another history":     {end: StateEnd{Index: 20, Term: 2}, last: 20, damaged: true},
-		"behind a snapshot":      {end: StateEnd{120, 2, true}, last: 120},
-		"replaced by a snapshot": {end: StateEnd{20, 2, true}, last: 20},
+		"intact":                  {end: at20, last: 100},
+		"for an empty state":      {last: 100},
+		"no list":                 {end: at20, remove: segmentsFile, last: 100},
+		"no high-water file":      {end: at20, remove: highWaterFile, last: 100, damaged: true},
+		"no old file":             {end: at20, remove: segment.FileName(segments[0]), last: 100},
+		"no later file":           {end: at20, remove: segment.FileName(segments[2]), last: segments[2].BaseIndex - 1, damaged: true},
+		"old entry damaged":       {end: at20, zero: 20, last: 100},
+		"later entry damaged":     {end: at20, zero: 40, last: 39, damaged: true},
+		"damage after high water": {end: at20, highWater: 90, zero: 99, last: 98, damaged: true},
+		"older than the state":    {end: StateEnd{Index: 120, Term: 2}, last: 120, damaged: true},
+		"of another history":      {end: StateEnd{Index: 20, Term: 2}, last: 20, damaged: true},
+		"behind a snapshot":       {end: StateEnd{120, 2, true}, last: 120},
+		"replaced by a snapshot":  {end: StateEnd{20, 2, true}, last: 20},
 	} {
 		t.Run(name, func(t *testing.T) {
 			dir := t.TempDir()
@@ -63,8 +63,8 @@ func TestAStoppedLogIsReadAsFarAsItIsConsecutive(t *testing.T) {
 				if at := bytes.Index(content, data(tc.zero, 1+tc.zero/61)); at >= 0 {
 					clear(content[at-12 : at+12]) // with the frame's length
 				}
-				if f.Name() == markFile && tc.mark > 0 {
-					content = (&mark{kind: walKind, index: tc.mark}).encode()
+				if f.Name() == highWaterFile && tc.highWater > 0 {
+					content = (&highWater{kind: walKind, index: tc.highWater}).encode()
 				}
 				if f.Name() != tc.remove {
 					check(t, os.WriteFile(filepath.Join(dir, f.Name()), content, 0o600))

@@ -4,7 +4,7 @@
 // describes, or on request by raft-boltdb too.
 //
 // Neither raft nor bbolt checks what it reads, so here every entry has a digest. raft-wal drops a
-// damaged end of the log in silence, so a small file, the mark, remembers the last index.
+// damaged end of the log in silence, so a small file remembers the last index (highwater.go).
 //
 // The simulation (tools/chaos) is built for wasip1. It has no disk, and leaves some files out.
 package logstore
@@ -71,9 +71,9 @@ const maxRecent = 32 << 20
 // Store is raft's log, a raft.LogStore. StoreLogs gives each entry a digest, and GetLog checks it. After
 // a corrupt entry or a failed write, the log has failed: nothing more is written, and the node must stop.
 type Store struct {
-	disk Backend
-	mark *mark
-	opts Options
+	disk      Backend
+	highWater *highWater
+	opts      Options
 
 	// recent has the newest entries, entry i at i % 128, so that the leader need not read them
 	// from disk to send them. LogCache of hashicorp/raft limits only their number, and each may
@@ -97,19 +97,19 @@ type Backend interface {
 	io.Closer
 }
 
-// New returns the log in backend. f is the file of its mark, and is empty for a new log. Close
+// New returns the log in backend. f is the file of its high-water index, and is empty for a new log. Close
 // closes both. If New fails, it has closed them.
 func New(backend Backend, f File, o Options) (*Store, error) {
-	m, err := newMark(f)
+	m, err := newHighWater(f)
 	if err != nil {
 		return nil, errors.Join(err, backend.Close(), f.Close())
 	}
 	return newStore(backend, m, o.withDefaults())
 }
 
-// newStore returns the log in b. If b ends before the mark m, it closes both and returns
+// newStore returns the log in b. If b ends before the high-water index m, it closes both and returns
 // ErrCorrupt.
-func newStore(b Backend, m *mark, o Options) (*Store, error) {
+func newStore(b Backend, m *highWater, o Options) (*Store, error) {
 	err := guard(func() error {
 		last, err := b.LastIndex()
 		if err == nil && last < m.index {
@@ -120,7 +120,7 @@ func newStore(b Backend, m *mark, o Options) (*Store, error) {
 	if err != nil {
 		return nil, errors.Join(err, b.Close(), m.file.Close())
 	}
-	return &Store{disk: b, mark: m, opts: o}, nil
+	return &Store{disk: b, highWater: m, opts: o}, nil
 }
 
 func (s *Store) FirstIndex() (uint64, error) { return s.disk.FirstIndex() }
@@ -134,7 +134,7 @@ func (s *Store) LastIndex() (uint64, error) {
 
 // IsMonotonic implements raft.MonotonicLogStore. It is always false, although raft-wal
 // allows no gaps. If it were true, hashicorp/raft v1.7.3 would empty the log after a
-// snapshot, including the entries after it, and go on to vote and answer as if it had
+// snapshot, including the entries after it, and go on to vote and respond as if it had
 // them (installSnapshot). Forget deletes the right part, and leaves no gap.
 func (s *Store) IsMonotonic() bool { return false }
 
@@ -235,7 +235,7 @@ func (s *Store) append(logs []*raft.Log) error {
 	defer s.watch("append to log")()
 	err := guard(func() error { return s.disk.StoreLogs(logs) })
 	if err == nil && len(logs) > 0 {
-		err = s.mark.raise(logs[len(logs)-1].Index)
+		err = s.highWater.raise(logs[len(logs)-1].Index)
 	}
 	if err != nil {
 		// Some of the entries may be on disk. Do not try again: a second fsync may succeed although
@@ -325,7 +325,7 @@ func (s *Store) deleteWatched(from, to uint64, keepNeeded bool) error {
 }
 
 // deleteOnDisk deletes entries, but with keepNeeded no old ones that are still needed. Before it deletes
-// the end of the log, it lowers the mark.
+// the end of the log, it lowers the high-water index.
 func (s *Store) deleteOnDisk(from, to uint64, keepNeeded bool) error {
 	first, firstErr := s.disk.FirstIndex()
 	last, lastErr := s.disk.LastIndex()
@@ -346,9 +346,9 @@ func (s *Store) deleteOnDisk(from, to uint64, keepNeeded bool) error {
 	switch {
 	case to < last: // the end stays
 	case from == first: // the log becomes empty
-		err = s.mark.lower(0)
+		err = s.highWater.lower(0)
 	default: // the end is cut off
-		err = s.mark.lower(from - 1)
+		err = s.highWater.lower(from - 1)
 	}
 	if err != nil {
 		return err
@@ -455,7 +455,7 @@ func (s *Store) Verify(from uint64, see func(*raft.Log) error) error {
 func (s *Store) Close() error {
 	s.closed.Store(true)
 	defer s.deferred.running.Wait()
-	if err := errors.Join(s.disk.Close(), s.mark.file.Close()); err != nil {
+	if err := errors.Join(s.disk.Close(), s.highWater.file.Close()); err != nil {
 		return fmt.Errorf("close log: %w", err)
 	}
 	return nil

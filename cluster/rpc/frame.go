@@ -10,7 +10,7 @@ import (
 	"github.com/onced/onced/internal/frames"
 )
 
-// Nodes send each other commands, pings, and operators' requests in frames: link.go asks, and
+// Nodes send each other commands, pings, and operators' requests in frames: conn.go asks, and
 // cluster/serve.go answers. This file has the kinds of frames, and the payloads that are not JSON.
 
 // MaxFrame bounds the memory for one frame. The largest command carries one response body

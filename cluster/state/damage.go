@@ -20,7 +20,7 @@ import (
 // on serving. Otherwise one flipped bit on each node, in keys that nobody needs, would stop the whole cluster.
 //
 // A node that needs the damaged data, for a request, a log entry or its start, cannot go on. It marks
-// the store with damagedFile, and exits. A start reads little of the store, so without the mark the node
+// the store with damagedFile, and exits. A start reads little of the store, so without that file the node
 // would come back as healthy, perhaps lead, and exit again at the next retry of the same key.
 //
 // A marked store is opened read-only, for its Meta and tokens alone. Nothing is applied to it, and no key is

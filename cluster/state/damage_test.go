@@ -39,7 +39,7 @@ func TestOnlyARepeatedReadErrorMarksAStore(t *testing.T) {
 	exitBy("read", true, true)
 }
 
-func TestAMarkOfRelease050CountsAsAReportIfACheckMadeIt(t *testing.T) {
+func TestADamagedFileOfRelease050CountsAsAReportIfACheckMadeIt(t *testing.T) {
 	for text, wantMarked := range map[string]bool{
 		"scrub store file state/store-000001/000005.sst: data is corrupt: checksum mismatch": false,
 		"verify state: scan store: data is corrupt: checksum mismatch":                       false,

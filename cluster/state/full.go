@@ -24,8 +24,8 @@ func (k *sink) noteUnpacked(err error) {
 	k.state.fullDisk.Store(full)
 }
 
-// noteRoom forgets a full disk once this snapshot has got further than the one that did not fit.
-func (k *sink) noteRoom() {
+// noteWritten forgets a full disk once this snapshot has got further than the one that did not fit.
+func (k *sink) noteWritten() {
 	if full := k.state.fullDisk.Load(); full != nil && k.written > full.written {
 		k.state.fullDisk.Store(nil)
 	}

@@ -10,21 +10,21 @@ import (
 	"testing/iotest"
 )
 
-// smallDisk fails with errno after room bytes of a snapshot.
+// smallDisk fails with errno after space bytes of a snapshot.
 type smallDisk struct {
 	Disk
-	room  int64
+	space int64
 	errno syscall.Errno
 }
 
 func (d smallDisk) Unpack(r io.Reader, path string) error {
 	full := iotest.ErrReader(&fs.PathError{Op: "write", Path: path, Err: d.errno})
-	return d.Disk.Unpack(io.MultiReader(io.LimitReader(r, d.room), full), path)
+	return d.Disk.Unpack(io.MultiReader(io.LimitReader(r, d.space), full), path)
 }
 
 func TestAFullDiskIsNamedWhileItKeepsASnapshotOut(t *testing.T) {
 	s, meta, data := behind(t, 20, 50)
-	const room = 1000
+	const space = 1000
 	large := s.disk
 	wantBlamed := func(when string, want bool) {
 		t.Helper()
@@ -34,8 +34,8 @@ func TestAFullDiskIsNamedWhileItKeepsASnapshotOut(t *testing.T) {
 	}
 	failWith := func(errno syscall.Errno) {
 		t.Helper()
-		s.disk = smallDisk{large, room, errno}
-		if _, err := deliver(s, meta, data[:room+1]); !errors.Is(err, errno) {
+		s.disk = smallDisk{large, space, errno}
+		if _, err := deliver(s, meta, data[:space+1]); !errors.Is(err, errno) {
 			t.Fatalf("error %v", err)
 		}
 		s.disk = large
@@ -46,17 +46,17 @@ func TestAFullDiskIsNamedWhileItKeepsASnapshotOut(t *testing.T) {
 	failWith(syscall.EIO)
 	wantBlamed("after another failure", false)
 	failWith(syscall.ENOSPC)
-	wantBlamed("without room", true)
+	wantBlamed("without space", true)
 	s.ApplyBatch(journal(t, 21, 21))
 	wantBlamed("when it gets entries instead", false)
 
 	failWith(syscall.ENOSPC)
 	k, err := s.Create(meta.Version, meta.Index, meta.Term, meta.Configuration, meta.ConfigurationIndex, nil)
 	check(t, err)
-	_, err = k.Write(data[:room])
+	_, err = k.Write(data[:space])
 	check(t, err)
 	wantBlamed("early in the next attempt", true)
-	_, err = k.Write(data[room:])
+	_, err = k.Write(data[space:])
 	check(t, err)
 	wantBlamed("when that gets further", false)
 	check(t, k.Close())

@@ -274,7 +274,7 @@ func (k *sink) Write(p []byte) (int, error) {
 		return 0, errors.New("write snapshot: it has ended")
 	}
 	k.written += int64(len(p))
-	k.noteRoom()
+	k.noteWritten()
 	k.show("this node receives the keys of the leader", fmt.Sprint(k.written>>20, " MiB"))
 	return k.stream.Write(p)
 }

@@ -173,7 +173,7 @@ func files(t *testing.T, dir string) (list string) {
 	return list
 }
 
-func TestEntriesAreAnsweredOneByOne(t *testing.T) {
+func TestEachEntryGetsItsOwnOutcomes(t *testing.T) {
 	var changed []fsm.Key
 	var entries, commands int
 	o := options(t)
@@ -347,7 +347,7 @@ func TestEntryThatCannotBeAppliedStopsTheNode(t *testing.T) {
 	}
 }
 
-// Once an entry is applied, a client may have its answer. By then it must be on disk.
+// Once an entry is applied, a client may have its response. By then it must be on disk.
 func TestNothingIsAppliedBeforeItIsInTheLog(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		written, closed := make(chan error), make(chan struct{})

@@ -18,54 +18,54 @@ import (
 	"github.com/onced/onced/internal/frames"
 )
 
-// Links holds this node's link to each peer. Over a link it sends commands, pings and operators'
+// Conns holds this node's connection to each peer. Over it, the node sends commands, pings and operators'
 // requests as frames (frame.go). Many can be in flight at once: an answer has the id of its request.
-type Links struct {
+type Conns struct {
 	Context context.Context // ends every connection
 	Spawn   func(func())
 	Dial    func(ctx context.Context, id string) (net.Conn, error)
 	Process uint64 // a random number, by which peers tell this process from earlier ones
 
 	mu   sync.Mutex
-	byID map[string]*Link
+	byID map[string]*Conn
 }
 
-// To returns the link to the peer with this id.
-func (ls *Links) To(id string) *Link {
-	ls.mu.Lock()
-	defer ls.mu.Unlock()
-	if ls.byID == nil {
-		ls.byID = map[string]*Link{}
+// To returns the connection to the peer with this id.
+func (cs *Conns) To(id string) *Conn {
+	cs.mu.Lock()
+	defer cs.mu.Unlock()
+	if cs.byID == nil {
+		cs.byID = map[string]*Conn{}
 	}
-	l := ls.byID[id]
-	if l == nil {
-		l = &Link{links: ls, id: id, newest: raftfix.Connection{Process: ls.Process}}
-		ls.byID[id] = l
+	c := cs.byID[id]
+	if c == nil {
+		c = &Conn{all: cs, id: id, newest: raftfix.Connection{Process: cs.Process}}
+		cs.byID[id] = c
 	}
-	return l
+	return c
 }
 
-// Link is this node's connection to one peer. It is dialled when first needed,
+// Conn is this node's connection to one peer. It is dialled when first needed,
 // shared by all requests, and dialled again after it breaks.
-type Link struct {
-	links *Links
-	id    string
+type Conn struct {
+	all *Conns
+	id  string
 
-	Received atomic.Uint64 // grows whenever data arrives, which shows that the link works
+	Received atomic.Uint64 // grows whenever data arrives, which shows that the connection works
 
 	mu     sync.Mutex
-	newest raftfix.Connection // the number of conn; the peer ignores commands from older ones
-	conn   *linkConn          // nil: never dialled
+	newest raftfix.Connection // the number of socket; the peer ignores commands from older ones
+	socket *socket            // nil: never dialled
 }
 
-// linkConn is one connection of a link, from its dial to its end. All requests that wait for the
+// socket is one TCP connection of a Conn, from its dial to its end. All requests that wait for the
 // dial share its result, and a request that gives up does not cancel it.
-type linkConn struct {
+type socket struct {
 	dialled    chan struct{} // closed when the dial has ended. Then err is set, or conn and w are.
 	err        error
 	conn       net.Conn
 	w          *frames.Writer
-	link       *Link
+	owner      *Conn
 	broken     atomic.Bool // the next request dials again
 	answerOwed atomic.Bool // the peer owes an answer, even if nobody waits for it any more
 
@@ -92,24 +92,24 @@ var ErrBroken = errors.New("connection broke before the response")
 
 // Call sends one frame and returns the channel of its answer. If the connection breaks, the
 // channel is closed without an answer. The caller must call forget when it no longer waits.
-func (l *Link) Call(ctx context.Context, kind frames.Kind, payload []byte) (answer <-chan frames.Frame, forget func(), err error) {
-	c, err := l.connect(ctx)
+func (c *Conn) Call(ctx context.Context, kind frames.Kind, payload []byte) (answer <-chan frames.Frame, forget func(), err error) {
+	s, err := c.connect(ctx)
 	if err != nil {
 		return nil, nil, errors.Join(ErrNotSent, err)
 	}
 	ch := make(chan frames.Frame, 1)
-	c.mu.Lock()
-	c.nextID++
-	id := c.nextID
-	c.pending[id] = ch
-	c.answerOwed.Store(true)
-	c.mu.Unlock()
+	s.mu.Lock()
+	s.nextID++
+	id := s.nextID
+	s.pending[id] = ch
+	s.answerOwed.Store(true)
+	s.mu.Unlock()
 	forget = func() {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		delete(c.pending, id)
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		delete(s.pending, id)
 	}
-	if err := c.w.Send(kind, id, payload); err != nil {
+	if err := s.w.Send(kind, id, payload); err != nil {
 		forget()
 		return nil, nil, errors.Join(ErrNotSent, err)
 	}
@@ -117,8 +117,8 @@ func (l *Link) Call(ctx context.Context, kind frames.Kind, payload []byte) (answ
 }
 
 // Ask sends one frame and waits for the answer.
-func (l *Link) Ask(ctx context.Context, kind frames.Kind, payload []byte) (frames.Frame, error) {
-	ch, forget, err := l.Call(ctx, kind, payload)
+func (c *Conn) Ask(ctx context.Context, kind frames.Kind, payload []byte) (frames.Frame, error) {
+	ch, forget, err := c.Call(ctx, kind, payload)
 	if err != nil {
 		return frames.Frame{}, err
 	}
@@ -135,12 +135,12 @@ func (l *Link) Ask(ctx context.Context, kind frames.Kind, payload []byte) (frame
 }
 
 // AskJSON is Ask for a question and an answer in JSON.
-func (l *Link) AskJSON(ctx context.Context, kind frames.Kind, question, answer any) error {
+func (c *Conn) AskJSON(ctx context.Context, kind frames.Kind, question, answer any) error {
 	b, err := json.Marshal(question)
 	if err != nil {
 		return fmt.Errorf("encode request: %w", err)
 	}
-	f, err := l.Ask(ctx, kind, b)
+	f, err := c.Ask(ctx, kind, b)
 	if err != nil {
 		return err
 	}
@@ -151,59 +151,59 @@ func (l *Link) AskJSON(ctx context.Context, kind frames.Kind, question, answer a
 }
 
 // connect returns the connection, and dials if there is none.
-func (l *Link) connect(ctx context.Context) (*linkConn, error) {
-	l.mu.Lock()
-	if l.conn == nil || l.conn.broken.Load() {
-		l.conn = &linkConn{link: l, dialled: make(chan struct{}), pending: map[uint64]chan frames.Frame{}}
-		l.newest.Number++
-		c, which := l.conn, l.newest
-		l.links.Spawn(func() { l.run(c, which) })
+func (c *Conn) connect(ctx context.Context) (*socket, error) {
+	c.mu.Lock()
+	if c.socket == nil || c.socket.broken.Load() {
+		c.socket = &socket{owner: c, dialled: make(chan struct{}), pending: map[uint64]chan frames.Frame{}}
+		c.newest.Number++
+		s, which := c.socket, c.newest
+		c.all.Spawn(func() { c.run(s, which) })
 	}
-	c := l.conn
-	l.mu.Unlock()
+	s := c.socket
+	c.mu.Unlock()
 	select {
-	case <-c.dialled:
-		return c, c.err
+	case <-s.dialled:
+		return s, s.err
 	case <-ctx.Done():
 		return nil, ctx.Err()
-	case <-l.links.Context.Done():
-		return nil, l.links.Context.Err()
+	case <-c.all.Context.Done():
+		return nil, c.all.Context.Err()
 	}
 }
 
 // run dials, tells the peer which connection this is, and reads answers until the connection ends.
-func (l *Link) run(c *linkConn, which raftfix.Connection) {
-	ctx, cancel := context.WithTimeout(l.links.Context, dialTimeout)
-	c.conn, c.err = l.links.Dial(ctx, l.id)
+func (c *Conn) run(s *socket, which raftfix.Connection) {
+	ctx, cancel := context.WithTimeout(c.all.Context, dialTimeout)
+	s.conn, s.err = c.all.Dial(ctx, c.id)
 	cancel()
-	if c.err != nil {
-		c.broken.Store(true)
-		close(c.dialled)
+	if s.err != nil {
+		s.broken.Store(true)
+		close(s.dialled)
 		return
 	}
-	defer context.AfterFunc(l.links.Context, func() { c.conn.Close() })()
-	c.w = frames.NewWriter(c.conn)
-	_ = c.w.Send(frameOpen, 0, appendConnection(nil, which))
-	close(c.dialled)
-	c.read()
-	c.broken.Store(true)
-	c.w.Stop()
-	c.fail()
+	defer context.AfterFunc(c.all.Context, func() { s.conn.Close() })()
+	s.w = frames.NewWriter(s.conn)
+	_ = s.w.Send(frameOpen, 0, appendConnection(nil, which))
+	close(s.dialled)
+	s.read()
+	s.broken.Store(true)
+	s.w.Stop()
+	s.fail()
 }
 
 // read gives each answer to the request that waits for it, until the connection breaks.
-func (c *linkConn) read() {
-	r := bufio.NewReaderSize(c, 64<<10)
+func (s *socket) read() {
+	r := bufio.NewReaderSize(s, 64<<10)
 	for {
 		f, err := frames.Read(r, MaxFrame)
 		if err != nil {
 			return
 		}
-		c.mu.Lock()
-		ch := c.pending[f.ID]
-		delete(c.pending, f.ID)
-		c.answerOwed.Store(len(c.pending) > 0)
-		c.mu.Unlock()
+		s.mu.Lock()
+		ch := s.pending[f.ID]
+		delete(s.pending, f.ID)
+		s.answerOwed.Store(len(s.pending) > 0)
+		s.mu.Unlock()
 		if ch != nil {
 			ch <- f
 		}
@@ -213,20 +213,20 @@ func (c *linkConn) read() {
 // Read reads from the connection. If the peer owes an answer and is silent for a second, Read pings
 // it: a command may take long, but a ping is answered at once. If the peer sends nothing for
 // another maxSilence, Read fails.
-func (c *linkConn) Read(b []byte) (int, error) {
+func (s *socket) Read(b []byte) (int, error) {
 	for silent := time.Duration(0); ; {
-		_ = c.conn.SetReadDeadline(time.Now().Add(pingAfter))
-		n, err := c.conn.Read(b)
+		_ = s.conn.SetReadDeadline(time.Now().Add(pingAfter))
+		n, err := s.conn.Read(b)
 		if n > 0 {
-			c.link.Received.Add(1)
+			s.owner.Received.Add(1)
 		}
-		owes := c.answerOwed.Load()
+		owes := s.answerOwed.Load()
 		switch {
 		case !errors.Is(err, os.ErrDeadlineExceeded), owes && silent >= maxSilence:
 			return n, err
 		case owes:
 			silent += pingAfter
-			_ = c.w.Send(FramePing, 0, []byte("{}"))
+			_ = s.w.Send(FramePing, 0, []byte("{}"))
 		default:
 			silent = 0
 		}
@@ -235,11 +235,11 @@ func (c *linkConn) Read(b []byte) (int, error) {
 
 // fail ends every pending request. read deletes an id before it sends to its channel, so no
 // channel is both sent to and closed.
-func (c *linkConn) fail() {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for _, ch := range c.pending {
+func (s *socket) fail() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, ch := range s.pending {
 		close(ch)
 	}
-	clear(c.pending)
+	clear(s.pending)
 }

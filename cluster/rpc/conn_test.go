@@ -22,19 +22,19 @@ func pipes() (dial func(context.Context, string) (net.Conn, error), far <-chan n
 	}, others
 }
 
-// newLinks returns links that last as long as the test.
-func newLinks(t *testing.T, dial func(context.Context, string) (net.Conn, error)) *Links {
-	return &Links{Context: t.Context(), Spawn: func(f func()) { go f() }, Dial: dial}
+// newConns returns connections that last as long as the test.
+func newConns(t *testing.T, dial func(context.Context, string) (net.Conn, error)) *Conns {
+	return &Conns{Context: t.Context(), Spawn: func(f func()) { go f() }, Dial: dial}
 }
 
-func pipeLink(t *testing.T) (*Link, <-chan net.Conn) {
+func pipeConn(t *testing.T) (*Conn, <-chan net.Conn) {
 	dial, far := pipes()
-	return newLinks(t, dial).To("far"), far
+	return newConns(t, dial).To("far"), far
 }
 
 func TestAllWhoWaitForADialShareItsFailure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l := newLinks(t, func(ctx context.Context, _ string) (net.Conn, error) {
+		l := newConns(t, func(ctx context.Context, _ string) (net.Conn, error) {
 			<-ctx.Done()
 			return nil, ctx.Err()
 		}).To("far")
@@ -60,7 +60,7 @@ func TestAllWhoWaitForADialShareItsFailure(t *testing.T) {
 func TestWhoGivesUpEndsNoDialThatOthersWaitFor(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		dial, far := pipes()
-		l := newLinks(t, func(ctx context.Context, id string) (net.Conn, error) {
+		l := newConns(t, func(ctx context.Context, id string) (net.Conn, error) {
 			select {
 			case <-time.After(dialTimeout / 2):
 				return dial(ctx, id)
@@ -89,7 +89,7 @@ func callError(_ <-chan frames.Frame, _ func(), err error) error { return err }
 
 func TestAConnectionThatWentDeadIsGivenUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l, far := pipeLink(t)
+		l, far := pipeConn(t)
 		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 		defer cancel()
 		if _, err := l.Ask(ctx, FramePing, []byte("{}")); !errors.Is(err, context.DeadlineExceeded) {
@@ -108,7 +108,7 @@ func TestAConnectionThatWentDeadIsGivenUp(t *testing.T) {
 
 func TestASlowCommandIsWaitedForWhileThePeerIsThere(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		l, far := pipeLink(t)
+		l, far := pipeConn(t)
 		answer, forget, err := l.Call(t.Context(), FramePropose, []byte("slow"))
 		if err != nil {
 			t.Fatal(err)
@@ -138,7 +138,7 @@ func TestASlowCommandIsWaitedForWhileThePeerIsThere(t *testing.T) {
 			t.Errorf("answer %v, %v: the connection was given up", f.Kind, ok)
 		}
 		time.Sleep(10 * maxSilence)
-		if l.conn.broken.Load() {
+		if l.socket.broken.Load() {
 			t.Error("a connection over which nothing is owed was given up")
 		}
 	})
