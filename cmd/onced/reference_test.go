@@ -3,26 +3,22 @@ package main
 import (
 	"flag"
 	"fmt"
-	"go/ast"
-	"go/parser"
-	"go/token"
 	"io"
-	"net/http"
 	"os"
 	"regexp"
-	"strconv"
 	"strings"
 	"testing"
 
 	"github.com/alecthomas/kong"
 
 	"github.com/onced/onced/gateway"
+	"github.com/onced/onced/internal/protocol"
 )
 
 var update = flag.Bool("update", false, "write the tables of docs/reference.md")
 
-// TestTheReferenceIsComplete compares the tables of settings in docs/reference.md with the binary's.
-// "go test ./cmd/onced -run Reference -update" writes them. The rows of error types are written by hand.
+// TestTheReferenceIsComplete compares the tables of settings and of errors in docs/reference.md with the binary's.
+// "go test ./cmd/onced -run Reference -update" writes them.
 func TestTheReferenceIsComplete(t *testing.T) {
 	const name = "../../docs/reference.md"
 	text, err := os.ReadFile(name)
@@ -30,12 +26,9 @@ func TestTheReferenceIsComplete(t *testing.T) {
 		t.Fatal(err)
 	}
 	page := string(text)
-	for _, row := range errorRows(t) {
-		if !strings.Contains(page, "\n"+row) {
-			t.Errorf("docs/reference.md has no row %s", row)
-		}
-	}
-	for place, want := range settingTables(t) {
+	tables := settingTables(t)
+	tables["errors"] = errorTable()
+	for place, want := range tables {
 		before, rest, _ := strings.Cut(page, "<!-- "+place+" -->\n")
 		there, after, found := strings.Cut(rest, "<!-- end of "+place+" -->\n")
 		if !found {
@@ -102,48 +95,11 @@ func settingRow(f *kong.Flag) string {
 	return fmt.Sprintf("| `%s` | %s | %s |\n", f.Name, byDefault, meaning)
 }
 
-// errorRows returns the beginning of a row for each problem in package protocol.
-func errorRows(t *testing.T) (rows []string) {
-	visit := func(node ast.Node) bool {
-		literal, ok := node.(*ast.CompositeLit)
-		if !ok || len(literal.Elts) < 3 {
-			return true
-		}
-		slug, status := "", ""
-		for _, e := range literal.Elts {
-			if pair, ok := e.(*ast.KeyValueExpr); ok {
-				switch value := pair.Value.(type) {
-				case *ast.BasicLit:
-					if pair.Key.(*ast.Ident).Name == "Slug" {
-						slug, _ = strconv.Unquote(value.Value)
-					}
-				case *ast.SelectorExpr:
-					status = statusOf(value.Sel.Name)
-				}
-			}
-		}
-		if slug != "" {
-			rows = append(rows, fmt.Sprintf("| %s | `%s` | ", status, slug))
-		}
-		return false
+// errorTable returns a row for each problem in the catalogue.
+func errorTable() string {
+	table := "\n| Status | Type | Meaning and remedy |\n| --- | --- | --- |\n"
+	for _, p := range protocol.Catalogue {
+		table += fmt.Sprintf("| %d | `%s` | %s |\n", p.Status, p.Slug, p.Help)
 	}
-	file, err := parser.ParseFile(token.NewFileSet(), "../../internal/protocol/problem.go", nil, parser.SkipObjectResolution)
-	if err != nil {
-		t.Fatal(err)
-	}
-	ast.Inspect(file, visit)
-	if len(rows) < 20 {
-		t.Fatalf("only %d problems", len(rows))
-	}
-	return rows
-}
-
-// statusOf returns the value of a constant of net/http, such as StatusConflict.
-func statusOf(constant string) string {
-	for status := range 600 {
-		if "Status"+strings.ReplaceAll(http.StatusText(status), " ", "") == constant {
-			return strconv.Itoa(status)
-		}
-	}
-	return ""
+	return table + "\n"
 }

@@ -11,8 +11,8 @@ import (
 	"strings"
 )
 
-// Problem is an error answer (RFC 9457). Its type is urn:onced:<Slug>. Each kind of error is one of
-// the variables below. Where more is known, With copies it with another detail, and errors.Is still
+// Problem is an error response (RFC 9457). Its type is urn:onced:<Slug>. Each kind of error is in the
+// Catalogue. Where more is known, With copies it with another detail, and errors.Is still
 // finds the kind.
 type Problem struct {
 	Slug   string
@@ -24,77 +24,114 @@ type Problem struct {
 	Retryable bool
 	// RetryAfter is the value of the header Retry-After, in seconds, or 0.
 	RetryAfter int64
+	// Help has the meaning and the remedy, for the manual. It is not sent.
+	Help string
 	// fields are what WithField has added, as JSON text: ,"original_status":201
 	fields string
 }
 
-// The errors that the API, the gateway and the middleware have in common.
-var (
-	InProgress = &Problem{Slug: "in-progress", Title: "A request is outstanding for this Idempotency-Key", Status: http.StatusConflict, Retryable: true, RetryAfter: 1,
-		Detail: "another attempt holds the key: retry later, or send Prefer: wait=N"}
-	KeyReused = &Problem{Slug: "key-reused", Title: "Idempotency-Key is already used", Status: http.StatusUnprocessableEntity,
-		Detail: "another request was sent under this key: use a new key for a new request"}
-	StaleFence = &Problem{Slug: "stale-fence", Title: "The fencing token is stale", Status: http.StatusConflict,
-		Detail: "the claim with this fencing token has expired or was replaced: nothing was changed"}
-	KeyMissing = &Problem{Slug: "key-missing", Title: "Idempotency-Key is missing", Status: http.StatusBadRequest,
-		Detail: "send the header Idempotency-Key"}
-	KeyInvalid = &Problem{Slug: "key-invalid", Title: "Idempotency-Key is malformed", Status: http.StatusBadRequest,
-		Detail: "use 1 to 255 bytes of visible ASCII"}
-	NamespaceRequired = &Problem{Slug: "namespace-required", Title: "The request names no tenant", Status: http.StatusBadRequest,
-		Detail: "send the credential or header by which idempotency keys are scoped"}
-	OutcomeUnknown = &Problem{Slug: "outcome-unknown", Title: "The outcome of the request is unknown", Status: http.StatusConflict,
-		Detail: "the request started and no response was recorded: it does not run again until an operator resolves the key, or its record expires"}
-	CredentialChanged = &Problem{Slug: "credential-changed", Title: "The request was sent with another token before", Status: http.StatusConflict,
-		Detail: "the request may have run under an earlier token, and does not run again: do not use a new key. Send it with the earlier token, or check its outcome with the service"}
-	Completed = &Problem{Slug: "completed", Title: "The request has already completed", Status: http.StatusConflict,
-		Detail: "the request has run, and cannot be cancelled: send it again, with the same key, to get its recorded response"}
-	// Cancelled and SameRequest are never sent. Package fsm records such answers with its own text,
-	// and Response.Refusal recognises them by comparing with these.
-	Cancelled       = &Problem{Slug: "cancelled", Title: "The request was cancelled", Status: http.StatusConflict}
-	SameRequest     = &Problem{Slug: "same-request", Title: "The same purchase was made under another key", Status: http.StatusConflict}
-	ResponseNotKept = &Problem{Slug: "response-not-kept", Title: "The response was not kept", Status: http.StatusGone,
-		Detail: "the request ran once; its response was too large to store, was streamed, or was erased"}
-	Unavailable = &Problem{Slug: "unavailable", Title: "The cluster is not available", Status: http.StatusServiceUnavailable, Retryable: true, RetryAfter: 1,
-		Detail: "a quorum of the nodes did not respond in time: send the same request again, with the same key"}
-	BadRequest = &Problem{Slug: "bad-request", Title: "Bad request", Status: http.StatusBadRequest,
-		Detail: "the request is malformed"}
-	RequestTimeout = &Problem{Slug: "request-timeout", Title: "The request took too long", Status: http.StatusRequestTimeout, Retryable: true,
-		Detail: "the body did not arrive in time, and the request had no effect: send it again, or a smaller one"}
-	Overloaded = &Problem{Slug: "overloaded", Title: "Too many requests in flight", Status: http.StatusServiceUnavailable, Retryable: true, RetryAfter: 1,
-		Detail: "this node has too many requests in flight: nothing was claimed, retry later"}
-	QuotaExceeded = &Problem{Slug: "quota-exceeded", Title: "Storage quota exceeded", Status: http.StatusInsufficientStorage,
-		Detail: "the store has reached its maximum size: new keys are refused until there is room, and nothing was claimed. Retries of known keys still work"}
-	TooLarge = &Problem{Slug: "too-large", Title: "The request is too large", Status: http.StatusRequestEntityTooLarge,
-		Detail: "the body is over the limit: nothing was claimed"}
-	Internal = &Problem{Slug: "internal", Title: "Internal error", Status: http.StatusInternalServerError,
-		Detail: "internal error: see the node's log. Send the same request again, with the same key", Retryable: true}
-)
+// Catalogue has every type of error. "go test ./cmd/onced -run Reference -update" writes it into docs/reference.md.
+var Catalogue []*Problem
 
-// The problems that only nodes and gateways answer with, and the middleware does not.
+func define(p Problem) *Problem {
+	Catalogue = append(Catalogue, &p)
+	return &p
+}
+
+// The types of errors, by status. Package api/respond maps the outcomes and errors of a cluster to them.
 var (
-	NotFound = &Problem{Slug: "not-found", Title: "Not found", Status: http.StatusNotFound,
-		Detail: "there is no endpoint at this path: paths are exact, as in POST /create without a trailing slash. GET /openapi.yaml lists them"}
-	KeyUnknown = &Problem{Slug: "key-unknown", Title: "The key is unknown", Status: http.StatusNotFound,
-		Detail: "there is no record of this key"}
-	MethodNotAllowed = &Problem{Slug: "method-not-allowed", Title: "Method not allowed", Status: http.StatusMethodNotAllowed,
-		Detail: "use a method listed in the Allow header"}
-	UnsupportedMediaType = &Problem{Slug: "unsupported-media-type", Title: "Unsupported media type", Status: http.StatusUnsupportedMediaType,
-		Detail: "send the body as application/json, in UTF-8"}
-	// CallerOverloaded is Overloaded for the requests of one caller. Clients treat both alike, so
-	// they share a slug.
-	CallerOverloaded = &Problem{Slug: "overloaded", Title: "Too many requests in flight", Status: http.StatusTooManyRequests, Retryable: true, RetryAfter: 1,
-		Detail: "this caller has too many requests in flight at this node: nothing was claimed, retry later"}
-	UpstreamUnreachable = &Problem{Slug: "upstream-unreachable", Title: "The upstream cannot be reached", Status: http.StatusBadGateway, Retryable: true,
-		Detail: "no connection to the upstream could be made: nothing was sent to it, so the request can be repeated"}
-	UpstreamFailed = &Problem{Slug: "upstream-failed", Title: "No response from the upstream", Status: http.StatusBadGateway,
-		Detail: "the request was forwarded and got no response: it may have taken effect"}
-	LoopDetected = &Problem{Slug: "loop-detected", Title: "Proxy loop detected", Status: http.StatusLoopDetected,
-		Detail: "the upstream sends requests back to this gateway: set the upstream to the service itself"}
-	Unauthenticated = &Problem{Slug: "unauthenticated", Title: "Not authenticated", Status: http.StatusUnauthorized,
-		Detail: "send a valid token as Authorization: Bearer"}
-	Forbidden = &Problem{Slug: "forbidden", Title: "Not allowed", Status: http.StatusForbidden,
-		Detail: "the caller may not do this"}
-	Conflict = &Problem{Slug: "conflict", Title: "Conflict with the cluster's current state", Status: http.StatusConflict}
+	BadRequest = define(Problem{Slug: "bad-request", Title: "Bad request", Status: http.StatusBadRequest,
+		Detail: "the request is malformed",
+		Help:   "The request is malformed. Correct what `detail` names."})
+	KeyInvalid = define(Problem{Slug: "key-invalid", Title: "Idempotency-Key is malformed", Status: http.StatusBadRequest,
+		Detail: "use 1 to 255 bytes of visible ASCII",
+		Help:   "The key is not 1 to 255 visible ASCII characters, is sent twice, cannot be parsed, or is `undefined` or `null`. Send one valid key."})
+	KeyMissing = define(Problem{Slug: "key-missing", Title: "Idempotency-Key is missing", Status: http.StatusBadRequest,
+		Detail: "send the header Idempotency-Key",
+		Help:   "The route requires an idempotency key. Send the header `Idempotency-Key`."})
+	NamespaceRequired = define(Problem{Slug: "namespace-required", Title: "The request names no tenant", Status: http.StatusBadRequest,
+		Detail: "send the credential or header by which idempotency keys are scoped",
+		Help:   "The credential, header or cookie that scopes the route's keys is missing or repeated, or a plain key has no credential. Send it once, and keep the key: an earlier attempt may have run."})
+	Unauthenticated = define(Problem{Slug: "unauthenticated", Title: "Not authenticated", Status: http.StatusUnauthorized,
+		Detail: "send a valid token as Authorization: Bearer",
+		Help:   "The request has no valid credentials. Send a current token."})
+	Forbidden = define(Problem{Slug: "forbidden", Title: "Not allowed", Status: http.StatusForbidden,
+		Detail: "the caller may not do this",
+		Help:   "The credentials do not permit this request, or a node rejects its `Host` or `Origin`. Use the role or the address that `detail` names."})
+	KeyUnknown = define(Problem{Slug: "key-unknown", Title: "The key is unknown", Status: http.StatusNotFound,
+		Detail: "there is no record of this key",
+		Help:   "This namespace has no record of the key. Records expire, so ask the service whether the request ran."})
+	NotFound = define(Problem{Slug: "not-found", Title: "Not found", Status: http.StatusNotFound,
+		Detail: "there is no endpoint at this path: paths are exact, as in POST /create without a trailing slash. GET /openapi.yaml lists them",
+		Help:   "Nothing exists at this path. If the error has the field `unknown_path`, the API has no such endpoint: check the address."})
+	MethodNotAllowed = define(Problem{Slug: "method-not-allowed", Title: "Method not allowed", Status: http.StatusMethodNotAllowed,
+		Detail: "use a method listed in the Allow header",
+		Help:   "The path does not support this HTTP method. Use one that `Allow` lists."})
+	RequestTimeout = define(Problem{Slug: "request-timeout", Title: "The request took too long", Status: http.StatusRequestTimeout, Retryable: true,
+		Detail: "the body did not arrive in time, and the request had no effect: send it again, or a smaller one",
+		Help:   "The body did not arrive in time, and the request had no effect. Retry it."})
+	// Cancelled, DuplicateResource and SameRequest have no Detail. They are recorded as a key's response,
+	// so package fsm builds their bytes, which must never change.
+	Cancelled = define(Problem{Slug: "cancelled", Title: "The request was cancelled", Status: http.StatusConflict,
+		Help: "The key was cancelled, so the request will not run. Use a new key for a new request."})
+	Completed = define(Problem{Slug: "completed", Title: "The request has already completed", Status: http.StatusConflict,
+		Detail: "the request has run, and cannot be cancelled: send it again, with the same key, to get its recorded response",
+		Help:   "The request has already run, so it cannot be cancelled. Retry it with the same key to get its recorded response."})
+	Conflict = define(Problem{Slug: "conflict", Title: "Conflict with the cluster's current state", Status: http.StatusConflict,
+		Help: "The current state of the key or the cluster does not allow this operation. Follow the advice in `detail`."})
+	CredentialChanged = define(Problem{Slug: "credential-changed", Title: "The request was sent with another token before", Status: http.StatusConflict,
+		Detail: "the request may have run under an earlier token, and does not run again: do not use a new key. Send it with the earlier token, or check its outcome with the service",
+		Help:   "The same key and request may already have run under an earlier token. Retry with that token, or ask the service for the outcome, but do not use a new key."})
+	DuplicateResource = define(Problem{Slug: "duplicate-resource", Title: "A resource with the same unique field exists", Status: http.StatusConflict,
+		Help: "Another resource has the same value in a unique field. Use the resource that `resource_id` names, or change the value of `field`."})
+	InProgress = define(Problem{Slug: "in-progress", Title: "A request is outstanding for this Idempotency-Key", Status: http.StatusConflict, Retryable: true, RetryAfter: 1,
+		Detail: "another attempt holds the key: retry later, or send Prefer: wait=N",
+		Help:   "The original request, or the same purchase under another key, is still in flight. Retry after `Retry-After`."})
+	OutcomeUnknown = define(Problem{Slug: "outcome-unknown", Title: "The outcome of the request is unknown", Status: http.StatusConflict,
+		Detail: "the request started and no response was recorded: it does not run again until an operator resolves the key, or its record expires",
+		Help:   "The original request, which gets 504, may have taken effect, but no response was recorded. With `on-lapse: block`, retries get 409 until you resolve the key or it expires. With `on-lapse: retry`, a retry can run again."})
+	SameRequest = define(Problem{Slug: "same-request", Title: "The same purchase was made under another key", Status: http.StatusConflict,
+		Help: "The caller already made the same purchase under another key. To buy twice, send the error's `operation` in the header `Onced-Allow-Same`."})
+	StaleFence = define(Problem{Slug: "stale-fence", Title: "The fencing token is stale", Status: http.StatusConflict,
+		Detail: "the claim with this fencing token has expired or was replaced: nothing was changed",
+		Help:   "The claim with this fencing token has ended or was replaced, so nothing was changed. Read the key to learn its state."})
+	ResponseNotKept = define(Problem{Slug: "response-not-kept", Title: "The response was not kept", Status: http.StatusGone,
+		Detail: "the request ran once; its response was too large to store, was streamed, or was erased",
+		Help:   "The request ran, but its response was too large, was a stream, or was erased. Get the result from the service."})
+	TooLarge = define(Problem{Slug: "too-large", Title: "The request is too large", Status: http.StatusRequestEntityTooLarge,
+		Detail: "the body is over the limit: nothing was claimed",
+		Help:   "The body exceeds the size limit, so the request did not run. Send a smaller body. A client that reads only after it has sent everything may see a broken connection instead."})
+	UnsupportedMediaType = define(Problem{Slug: "unsupported-media-type", Title: "Unsupported media type", Status: http.StatusUnsupportedMediaType,
+		Detail: "send the body as application/json, in UTF-8",
+		Help:   "The API cannot read the body. Send `application/json` in UTF-8."})
+	KeyReused = define(Problem{Slug: "key-reused", Title: "Idempotency-Key is already used", Status: http.StatusUnprocessableEntity,
+		Detail: "another request was sent under this key: use a new key for a new request",
+		Help:   "The key was already used for a different request. Use a new key for a new request, and repeat a retry unchanged."})
+	// CallerOverloaded is Overloaded for the requests of one caller. Clients treat both alike, so they share a slug.
+	CallerOverloaded = define(Problem{Slug: "overloaded", Title: "Too many requests in flight", Status: http.StatusTooManyRequests, Retryable: true, RetryAfter: 1,
+		Detail: "this caller has too many requests in flight at this node: nothing was claimed, retry later",
+		Help:   "This caller has too many requests in flight, so the request did not run. Retry after `Retry-After`."})
+	Internal = define(Problem{Slug: "internal", Title: "Internal error", Status: http.StatusInternalServerError,
+		Detail: "internal error: see the node's log. Send the same request again, with the same key", Retryable: true,
+		Help: "onced had an internal error, and its log has the details. Retry with the same key."})
+	UpstreamFailed = define(Problem{Slug: "upstream-failed", Title: "No response from the upstream", Status: http.StatusBadGateway,
+		Detail: "the request was forwarded and got no response: it may have taken effect",
+		Help:   "The service failed or did not respond, and unless `retryable` is true, the request may have taken effect. Retry only with the same key."})
+	UpstreamUnreachable = define(Problem{Slug: "upstream-unreachable", Title: "The upstream cannot be reached", Status: http.StatusBadGateway, Retryable: true,
+		Detail: "no connection to the upstream could be made: nothing was sent to it, so the request can be repeated",
+		Help:   "The gateway could not connect to the service, and sent nothing. Retry the request."})
+	Overloaded = define(Problem{Slug: "overloaded", Title: "Too many requests in flight", Status: http.StatusServiceUnavailable, Retryable: true, RetryAfter: 1,
+		Detail: "this node has too many requests in flight: nothing was claimed, retry later",
+		Help:   "The node or gateway has too many requests in flight, has full buffers, or gets more new keys than the cluster can store. This try did not run, so retry after `Retry-After`."})
+	Unavailable = define(Problem{Slug: "unavailable", Title: "The cluster is not available", Status: http.StatusServiceUnavailable, Retryable: true, RetryAfter: 1,
+		Detail: "a quorum of the nodes did not respond in time: send the same request again, with the same key",
+		Help:   "The node or gateway is not ready, a quorum did not respond in time, or a dependency such as `caller-url` is down. Retry with the same key, at another node if you can."})
+	QuotaExceeded = define(Problem{Slug: "quota-exceeded", Title: "Storage quota exceeded", Status: http.StatusInsufficientStorage,
+		Detail: "the store has reached its maximum size: new keys are refused until there is room, and nothing was claimed. Retries of known keys still work",
+		Help:   "The store has reached `max-store`, so new keys and some deletes are refused. Raise the limit, or wait until keys expire."})
+	LoopDetected = define(Problem{Slug: "loop-detected", Title: "Proxy loop detected", Status: http.StatusLoopDetected,
+		Detail: "the upstream sends requests back to this gateway: set the upstream to the service itself",
+		Help:   "The request passed through this service's gateway twice. Set `upstream` to the service itself."})
 )
 
 // ProblemType is the prefix of every type, and ProblemMedia the media type of a problem.
@@ -102,6 +139,9 @@ const (
 	ProblemType  = "urn:onced:"
 	ProblemMedia = "application/problem+json"
 )
+
+// Type returns the field "type" of p.
+func (p *Problem) Type() string { return ProblemType + p.Slug }
 
 func (p *Problem) Error() string { return p.Slug + ": " + p.Detail }
 
