@@ -78,7 +78,7 @@ type admin struct {
 	ready      *readiness
 	peers      *peer.Transport
 	conns      *rpc.Conns
-	failover   *failover
+	elections  *elections
 	committer  *committer
 	membership *membership
 	transfers  *transfers
@@ -113,8 +113,8 @@ type unconfirmed struct{ incarnation []byte }
 
 func (*unconfirmed) Error() string { return "the removal must name the node's data directory" }
 
-// adminAnswer is the leader's answer: its error, if any, as kind and text.
-type adminAnswer struct {
+// adminResponse is the leader's response: its error, if any, as kind and text.
+type adminResponse struct {
 	Kind string `json:"kind,omitempty"` // "" is success
 	Text string `json:"text,omitempty"`
 	Lost bool   `json:"lost,omitempty"` // the error is errLeaderLost
@@ -122,7 +122,7 @@ type adminAnswer struct {
 	Confirm []byte `json:"confirm,omitempty"`
 }
 
-// adminKinds names the errors that cross the network: answerOf encodes them, and err decodes them.
+// adminKinds names the errors that cross the network: adminResponseOf encodes them, and err decodes them.
 var adminKinds = map[string]error{
 	"moved":       errNotLeader, // leadership has moved; unrelated to the Op "move"
 	"unavailable": ErrUnavailable,
@@ -139,22 +139,22 @@ var errNotLeader = errors.New("another node is the leader")
 // leader. Any other *unavailable, such as a timeout, ends the request, even if its fields are the same.
 var errLeaderLost error = &unavailable{maybeApplied: true}
 
-func answerOf(err error) adminAnswer {
+func adminResponseOf(err error) adminResponse {
 	if err == nil {
-		return adminAnswer{}
+		return adminResponse{}
 	}
 	if u, ok := errors.AsType[*unconfirmed](err); ok {
-		return adminAnswer{Confirm: u.incarnation}
+		return adminResponse{Confirm: u.incarnation}
 	}
 	for kind, target := range adminKinds {
 		if errors.Is(err, target) {
-			return adminAnswer{Kind: kind, Text: err.Error(), Lost: errors.Is(err, errLeaderLost)}
+			return adminResponse{Kind: kind, Text: err.Error(), Lost: errors.Is(err, errLeaderLost)}
 		}
 	}
-	return adminAnswer{Kind: "internal", Text: err.Error()}
+	return adminResponse{Kind: "internal", Text: err.Error()}
 }
 
-func (a adminAnswer) err() error {
+func (a adminResponse) err() error {
 	switch {
 	case len(a.Confirm) > 0:
 		return &unconfirmed{a.Confirm}
@@ -186,7 +186,7 @@ func (a *admin) runOnLeader(ctx context.Context, req adminRequest) error {
 			}
 			return err
 		}
-		if leader == "" || a.raft.joining() && a.failover.leaderless() { // while this node is joining, raft does not forget a lost leader
+		if leader == "" || a.raft.joining() && a.elections.leaderless() { // while this node is joining, raft does not forget a lost leader
 			// A leader may exist, but still send to this node's old address. So try each other node in turn.
 			_, nodes := a.peers.Roster()
 			others := slices.DeleteFunc(nodes, func(node *fsm.Node) bool { return node.Id == a.cfg.NodeID })
@@ -221,8 +221,8 @@ func (a *admin) runOnLeader(ctx context.Context, req adminRequest) error {
 }
 
 func (a *admin) askLeader(ctx context.Context, leader string, req adminRequest) error {
-	var answer adminAnswer
-	switch err := a.conns.To(leader).AskJSON(ctx, rpc.FrameAdmin, req, &answer); {
+	var response adminResponse
+	switch err := a.conns.To(leader).AskJSON(ctx, rpc.FrameAdmin, req, &response); {
 	case errors.Is(err, rpc.ErrNotSent):
 		return errNotLeader
 	case errors.Is(err, rpc.ErrBroken):
@@ -232,7 +232,7 @@ func (a *admin) askLeader(ctx context.Context, leader string, req adminRequest) 
 	case err != nil:
 		return err
 	}
-	return answer.err()
+	return response.err()
 }
 
 // serve carries out req as the leader. While this node is stopping, an error may be due to that alone.

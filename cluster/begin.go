@@ -56,7 +56,7 @@ func (n *Node) Replay(c *fsm.Command) *fsm.Outcome {
 		return nil
 	}
 	n.duplicates.dropEmpty(c)
-	o, _ := n.local.answer(c) // nil after an error, which Begin reports
+	o, _ := n.local.decide(c) // nil after an error, which Begin reports
 	return n.met.count(o)
 }
 

@@ -172,15 +172,15 @@ func cancelling(key string) *fsm.Command {
 	return &fsm.Command{Kind: fsm.Kind_CANCEL, Namespace: "default", Key: key, Ttl: (24 * time.Hour).Milliseconds()}
 }
 
-// A refused request may run later. A node that is behind must not answer it from its own state then.
+// A refused request may run later. A node that is behind must not decide it from its own state then.
 // Operators learn of each duplicate once, from a metric and from the log.
-func TestDuplicatesAreReportedAndOnlyFinalAnswersAreLocal(t *testing.T) {
+func TestDuplicatesAreReportedAndOnlyFinalOutcomesAreLocal(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		var log sharedLog
 		c := startCluster(t, 1, func(cfg *Config) { cfg.Log = slog.New(slog.NewTextHandler(&log, nil)) })
 		local := func(cmd *fsm.Command) fsm.Code {
-			o, err := c.nodes[0].local.answer(cmd)
+			o, err := c.nodes[0].local.decide(cmd)
 			if err != nil {
 				t.Fatal(err)
 			}
@@ -189,17 +189,17 @@ func TestDuplicatesAreReportedAndOnlyFinalAnswersAreLocal(t *testing.T) {
 		c.begin(0, buying("a", ""), 0, fsm.Code_GRANTED)
 		refused := c.begin(0, buying("b", ""), 0, fsm.Code_SAME_REQUEST)
 		if got := local(buying("b", "")); got != fsm.Code_CODE_NONE {
-			t.Errorf("a refused request is answered %v", got)
+			t.Errorf("a refused request gets %v", got)
 		}
 		c.begin(0, buying("b", refused.Record.SameAs("default").Operation()), 0, fsm.Code_GRANTED)
 		c.begin(0, cancelling("c"), 0, fsm.Code_OK)
 		other := buying("c", "")
 		other.Surface, other.Fingerprint = fsm.Surface_SURFACE_GATEWAY, []byte("other")
 		if got := local(other); got != fsm.Code_REPLAY {
-			t.Errorf("a cancelled request is answered %v", got)
+			t.Errorf("a cancelled request gets %v", got)
 		}
 		if got := local(cancelling("c")); got != fsm.Code_CODE_NONE {
-			t.Errorf("a cancellation is answered %v", got)
+			t.Errorf("a cancellation gets %v", got)
 		}
 
 		// warning returns a claim with same-then: warn, for another purchase than those above.
@@ -216,7 +216,7 @@ func TestDuplicatesAreReportedAndOnlyFinalAnswersAreLocal(t *testing.T) {
 		for _, cmd := range []*fsm.Command{
 			warning("first", "", gateway),
 			warning("second", "", gateway),
-			warning("second", "", gateway), // repeated, as if its answer was lost
+			warning("second", "", gateway), // repeated, as if its response was lost
 			warning("wanted", named("second").Operation(), gateway),
 			warning("direct", "", fsm.Surface_SURFACE_KEYS), // its route is not a label
 			unknown,
@@ -263,7 +263,7 @@ func TestACancellationWaitsForTheKeyInFlight(t *testing.T) {
 		})
 		c.propose(2, &fsm.Command{Kind: fsm.Kind_RELEASE, Namespace: "default", Key: "k", Fence: granted.Record.Fence}, fsm.Code_OK)
 		if got := <-codes; got != fsm.Code_OK {
-			t.Errorf("it is answered %v", got)
+			t.Errorf("it gets %v", got)
 		}
 		for i := range c.nodes { // the request comes late, through any node
 			c.begin(i, claimOf("k", "", time.Minute, fsm.OnLapse_BLOCK), 0, fsm.Code_REPLAY)

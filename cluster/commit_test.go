@@ -62,11 +62,11 @@ func TestACommandDoesNotWaitForWhoLedBefore(t *testing.T) {
 
 func TestAResendIsTheSameCommand(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var answers []rpc.Result
+		var responses []rpc.Result
 		for _, v := range []rpc.Verdict{rpc.Unknown, rpc.NotApplied, rpc.Unknown, rpc.Applied} {
-			answers = append(answers, rpc.Result{Verdict: v, Outcome: &fsm.Outcome{Code: fsm.Code_OK}})
+			responses = append(responses, rpc.Result{Verdict: v, Outcome: &fsm.Outcome{Code: fsm.Code_OK}})
 		}
-		n, sent := scriptedLeader(t, results(answers...)...)
+		n, sent := scriptedLeader(t, results(responses...)...)
 		o, err := n.Propose(t.Context(), &fsm.Command{Kind: fsm.Kind_RENEW, Namespace: "default", Key: "k", Fence: 1})
 		commands := sent()
 		if err != nil || o.Code != fsm.Code_OK {
@@ -77,15 +77,15 @@ func TestAResendIsTheSameCommand(t *testing.T) {
 				t.Errorf("a resend is %x, the command was %x", c, commands[0])
 			}
 		}
-		if len(commands) != len(answers) {
-			t.Errorf("it was sent %d times, want %d", len(commands), len(answers))
+		if len(commands) != len(responses) {
+			t.Errorf("it was sent %d times, want %d", len(commands), len(responses))
 		}
 	})
 }
 
-// A record may expire between two copies of the command that settles it. The answer that
+// A record may expire between two copies of the command that settles it. The response that
 // nothing was changed is right only if no earlier copy may have been applied.
-func TestAStaleFenceIsNoAnswerToACompletionThatMayHaveBeenAppliedBefore(t *testing.T) {
+func TestAStaleFenceIsNoOutcomeOfACompletionThatMayHaveBeenAppliedBefore(t *testing.T) {
 	type sent struct {
 		kind   fsm.Kind
 		retry  bool
@@ -109,11 +109,11 @@ func TestAStaleFenceIsNoAnswerToACompletionThatMayHaveBeenAppliedBefore(t *testi
 		{fsm.Kind_RENEW, false, []rpc.Verdict{rpc.Unknown}, fsm.Code_STALE_FENCE, true},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			var answers []rpc.Result
+			var responses []rpc.Result
 			for _, v := range c.before {
-				answers = append(answers, rpc.Result{Verdict: v})
+				responses = append(responses, rpc.Result{Verdict: v})
 			}
-			n, commands := scriptedLeader(t, results(append(answers, rpc.Result{Verdict: rpc.Applied, Outcome: &fsm.Outcome{Code: c.code}})...)...)
+			n, commands := scriptedLeader(t, results(append(responses, rpc.Result{Verdict: rpc.Applied, Outcome: &fsm.Outcome{Code: c.code}})...)...)
 			o, err := n.Propose(t.Context(), &fsm.Command{Kind: c.kind, Namespace: "default", Key: "k", Fence: 1, Retry: c.retry})
 			if n := len(commands()); n != len(c.before)+1 {
 				t.Errorf("%+v: sent %d times", c, n)
@@ -267,14 +267,14 @@ func TestWhatWasGivenUpIsReleasedIfNobodyHasIt(t *testing.T) {
 		{"absent", &fsm.Outcome{Code: fsm.Code_NOT_FOUND}, false},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			answers := []rpc.Result{{Verdict: rpc.Applied, Outcome: c.outcome}}
+			responses := []rpc.Result{{Verdict: rpc.Applied, Outcome: c.outcome}}
 			if c.release {
-				answers = append(answers, rpc.Result{Verdict: rpc.Applied, Outcome: &fsm.Outcome{Code: fsm.Code_OK}})
+				responses = append(responses, rpc.Result{Verdict: rpc.Applied, Outcome: &fsm.Outcome{Code: fsm.Code_OK}})
 			}
-			n, sent := scriptedLeader(t, results(answers...)...)
+			n, sent := scriptedLeader(t, results(responses...)...)
 			ended := n.committer.releaseUnused(own, fsm.Key{Namespace: "default", Key: "k"})
 			commands := sent()
-			if ended == c.release || len(commands) != len(answers) {
+			if ended == c.release || len(commands) != len(responses) {
 				t.Fatalf("%s: %d commands were sent, and it ended: %v", c.name, len(commands), ended)
 			}
 			if !c.release {
@@ -292,10 +292,10 @@ func TestAGrantThatTheSameAttemptHoldsIsNotReleasedUnderIt(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		c := startCluster(t, 3, nil)
-		unanswered := claimOf("k", "A", time.Minute, fsm.OnLapse_RETRY)
-		c.propose(0, unanswered, fsm.Code_GRANTED)
+		undelivered := claimOf("k", "A", time.Minute, fsm.OnLapse_RETRY)
+		c.propose(0, undelivered, fsm.Code_GRANTED)
 		held := c.begin(1, claimOf("k", "A", time.Minute, fsm.OnLapse_RETRY), 0, fsm.Code_GRANTED)
-		c.nodes[0].committer.abandon(unanswered, &unavailable{maybeApplied: true})
+		c.nodes[0].committer.abandon(undelivered, &unavailable{maybeApplied: true})
 		for range 20 {
 			time.Sleep(10 * time.Millisecond) // for the release, which runs in the background
 			c.begin(2, claimOf("k", "B", time.Minute, fsm.OnLapse_RETRY), 0, fsm.Code_IN_FLIGHT)
@@ -363,7 +363,7 @@ func cutOffAFollower(t *testing.T) {
 	deaf := c.follower()
 	node, other := c.nodes[deaf], (deaf+1)%3
 	claim := func(key string) *fsm.Command { return claimOf(key, "attempt", time.Hour, fsm.OnLapse_BLOCK) }
-	c.complete(deaf, "done", c.begin(deaf, claim("done"), 0, fsm.Code_GRANTED).Record.Fence, "answer")
+	c.complete(deaf, "done", c.begin(deaf, claim("done"), 0, fsm.Code_GRANTED).Record.Fence, "response")
 	if err := node.Barrier(within(t, testTimeout)); err != nil {
 		t.Fatal(err)
 	}
@@ -401,5 +401,5 @@ func cutOffAFollower(t *testing.T) {
 	}
 	eventually.True(t, "the unused grant to be released", func() bool { return c.read(other, "given-up") == nil })
 	eventually.True(t, "the node to be done with the used grant", func() bool { return node.committer.releaseUnused(movedOn.RequestId, movedOn.Place(nil)) })
-	c.complete(other, "moved-on", grant.Record.Fence, "answer")
+	c.complete(other, "moved-on", grant.Record.Fence, "response")
 }

@@ -34,7 +34,7 @@ type Config struct {
 
 	MaxStore int64 `group:"Keys and limits:" type:"size" default:"0" help:"Storage quota. When the store reaches this size on disk, requests with new keys get 507, while retries of existing keys still work. At least 64MiB, or 0 for no limit."`
 
-	// A leader counts as lost after 0.4 s of silence with lan, and after 2 s with wan (for links that
+	// A leader counts as lost after 0.4 s of silence with lan, and after 2 s with wan (for networks that
 	// stall).
 	Profile          string        `group:"Tuning:" hidden:"" name:"raft-profile" default:"lan" enum:"lan,wan" help:"Raft timeout profile: \"lan\" (400ms heartbeat timeout) or \"wan\" (2s)."`
 	LogStore         string        `group:"Tuning:" hidden:"" default:"wal" enum:"wal,bolt" help:"Raft log storage for a new data directory: \"wal\" (raft-wal) or the slower \"bolt\" (raft-boltdb). An existing data directory keeps its current log storage."`
@@ -57,7 +57,7 @@ type Config struct {
 	UnsafeForUpgrade error `kong:"-"`
 	// Unique are the fields of --unique. The node adds them to the cluster's unique fields.
 	Unique []string `kong:"-"`
-	// DoubtfulUnique has the names in Unique that look like mistakes, each with its error. The node stops
+	// DoubtfulUnique has the names in Unique that look like typing errors, each with its error. The node stops
 	// with that error, unless the cluster uses the name already.
 	DoubtfulUnique map[string]error `kong:"-"`
 	// UniqueStep is how many resources or values one log entry adds to the index of a unique field. Default 1,000.
@@ -104,7 +104,7 @@ func (c Config) ConfigErrors() (m configcheck.Errors) {
 	c.RaftAdvertise = cmp.Or(c.RaftAdvertise, c.RaftAddr)
 	m.Add(!peer.ValidID(c.NodeID), "node-id", "node id %q: use 1 to 64 of A-Z a-z 0-9 . _ -", c.NodeID)
 	m.Add(c.DataDir == "", "data-dir", "no data directory: set --data-dir")
-	m = append(m, c.addrMistakes()...)
+	m = append(m, c.addrErrors()...)
 	m.Add(c.Profile != "lan" && c.Profile != "wan", "raft-profile", "raft profile %q: use lan or wan", c.Profile)
 	m.Add(c.MaxClockSkew < time.Millisecond || c.MaxClockSkew > time.Hour, "max-clock-skew", "max clock skew %v: use 1ms to 1h", c.MaxClockSkew)
 	m.Add(c.Join != "" && len(c.Peers) > 0, "peers join", "both --join and --peers are set: use --peers for the first start of a new cluster, or --join to add a node to an existing cluster")
@@ -112,11 +112,11 @@ func (c Config) ConfigErrors() (m configcheck.Errors) {
 		err := checkAddr(c.Join)
 		m.Add(err != nil, "join", "join address: %w", err)
 	}
-	return append(m, c.peerMistakes()...)
+	return append(m, c.peerErrors()...)
 }
 
-// addrMistakes returns what is wrong with the addresses for peers.
-func (c Config) addrMistakes() (m configcheck.Errors) {
+// addrErrors returns what is wrong with the addresses for peers.
+func (c Config) addrErrors() (m configcheck.Errors) {
 	err := checkAddr(c.RaftAddr)
 	if c.RaftAdvertise == c.RaftAddr {
 		m.Add(err != nil, "raft-addr", "raft address: %w. To listen on all interfaces, also set --raft-advertise to the address that other nodes should use", err)
@@ -130,7 +130,7 @@ func (c Config) addrMistakes() (m configcheck.Errors) {
 	return m
 }
 
-func (c Config) peerMistakes() (m configcheck.Errors) {
+func (c Config) peerErrors() (m configcheck.Errors) {
 	ids, addrs := map[string]bool{}, map[string]bool{}
 	for _, p := range c.Peers {
 		m.Add(!peer.ValidID(p.ID), "peers", "peer id %q: use 1 to 64 of A-Z a-z 0-9 . _ -", p.ID)

@@ -9,7 +9,7 @@ import (
 
 // Callers distinguish these errors with errors.Is.
 var (
-	// ErrUnavailable: no certain answer from a majority in time. After Propose, the command may
+	// ErrUnavailable: no certain response from a majority in time. After Propose, the command may
 	// have been applied. After Begin with a claim, the caller must not run the request.
 	ErrUnavailable = errors.New("no quorum in time")
 	// ErrRemoved: this node was removed from its cluster, and refuses everything. Ask another node.
@@ -42,7 +42,7 @@ type NotFormedError struct {
 
 func (e *NotFormedError) Error() string { return e.Reason.Error() }
 
-// unavailable is the error of a command that got no certain answer in time.
+// unavailable is the error of a command that got no certain response in time.
 type unavailable struct {
 	maybeApplied bool  // the command may have been applied, or may still be
 	removed      bool  // this node was removed

@@ -45,7 +45,7 @@ func (h *health) fitness() election.Fitness {
 	return own.Fitness()
 }
 
-// reports returns what each other voter said when it last answered a ping. If it never did, its report
+// reports returns what each other voter said when it last responded to a ping. If it never did, its report
 // is empty, and so old that the election ignores it.
 func (h *health) reports() (all []election.Report) {
 	for _, id := range h.raft.voters() {

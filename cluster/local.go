@@ -29,15 +29,15 @@ func (l *local) predatesNode() bool {
 	return (meta.Bound() || l.peers.Joined()) && !l.admission.isIn(meta)
 }
 
-// answer answers a retry from this node's state, or returns nil if c must go through the log. The state
-// may be outdated, so answer trusts only a completed record that does not expire within MaxClockSkew.
+// decide decides a retry from this node's state, or returns nil if c must go through the log. The state
+// may be outdated, so decide trusts only a completed record that does not expire within MaxClockSkew.
 // Such a record changes only if an operator forgets it.
-func (l *local) answer(c *fsm.Command) (*fsm.Outcome, error) {
+func (l *local) decide(c *fsm.Command) (*fsm.Outcome, error) {
 	o, _, err := l.find(c)
 	return o, err
 }
 
-// find is answer, and also reports whether it has seen a record of the key.
+// find is decide, and also reports whether it has seen a record of the key.
 func (l *local) find(c *fsm.Command) (_ *fsm.Outcome, known bool, _ error) {
 	if loading, _, _ := l.state.Loading(); loading || c.Kind == fsm.Kind_CANCEL || l.state.Meta().FeatureLevel < fsm.OldestLevel || l.predatesNode() {
 		return nil, false, nil
@@ -99,7 +99,7 @@ func (l *local) authenticate(secret string) *fsm.Token {
 	if l.predatesNode() {
 		return nil
 	}
-	behind := l.behindLog() // before the lookup, for the same reason as in answer
+	behind := l.behindLog() // before the lookup, for the same reason as in decide
 	now, ok := l.latest()
 	if !ok {
 		now = math.MaxInt64 // only tokens that never expire are accepted

@@ -32,7 +32,7 @@ type metrics struct {
 	snapshotBytes   prometheus.Counter
 
 	newKeys atomic.Int64 // granted claims, and creates
-	replays atomic.Int64 // answers that had been recorded before
+	replays atomic.Int64 // responses that had been recorded before
 }
 
 // durationBuckets are in seconds.

@@ -15,7 +15,7 @@ import (
 // This file handles a node that is started with a new address. The node announces it, and the
 // leader stores it in the node table (membership.go).
 
-// errOldAddressWorks: the address was not changed, as the node still answers at the old one.
+// errOldAddressWorks: the address was not changed, as the node still responds at the old one.
 var errOldAddressWorks = errors.New("it still responds at its registered address, so that address is kept")
 
 // announceAddress gives the leader this node's address, if the cluster knows it by another one.
@@ -111,7 +111,7 @@ func (a *admin) passOnMove(ctx context.Context, req adminRequest) error {
 	return a.askLeader(ctx, leader, req)
 }
 
-// move changes the address of a node, on the leader. It refuses if that very node still answers at the
+// move changes the address of a node, on the leader. It refuses if that very node still responds at the
 // old address: this one is known to work, while other nodes may be unable to reach the new one.
 func (ms *membership) move(ctx context.Context, req adminRequest) error {
 	node := ms.state.Meta().Node(req.ID)

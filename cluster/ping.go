@@ -10,8 +10,8 @@ import (
 	"github.com/onced/onced/cluster/status"
 )
 
-// ping is the one question that nodes ask each other about their state. Its optional fields ask for
-// more, and the leader uses it to announce its time and progress. Node.answerPing answers it.
+// ping is the one request by which nodes ask each other about their state. Its optional fields ask for
+// more, and the leader uses it to announce its time and progress. Node.handlePing responds to it.
 type ping struct {
 	From    string `json:"from"`              // the sender's node id
 	Leader  bool   `json:"leader,omitempty"`  // the sender leads, and announces the next four
@@ -24,7 +24,7 @@ type ping struct {
 	AwaitsClocks bool `json:"awaits_clocks,omitempty"`
 	// Gateways asks for the gateways that have reported to the peer.
 	Gateways bool `json:"gateways,omitempty"`
-	// Uses says when each token was last used, as far as the sender knows. The peer answers likewise.
+	// Uses says when each token was last used, as far as the sender knows. The peer responds likewise.
 	Uses *TokenUses `json:"uses,omitempty"`
 	// Candidacy asks for a pre-vote: would the peer vote for the sender in the next term?
 	Candidacy *election.Candidacy `json:"candidacy,omitempty"`
@@ -49,7 +49,7 @@ type pong struct {
 	File string `json:"cluster_file,omitempty"`
 	// Role is the state of the node's raft, such as Leader.
 	Role    string           `json:"role,omitempty"`
-	PreVote election.PreVote `json:"pre_vote,omitempty"` // the answer to ping.Candidacy
+	PreVote election.PreVote `json:"pre_vote,omitempty"` // the response to ping.Candidacy
 	// The next three help to choose the leader (election.Report).
 	Fitness    election.Fitness `json:"fitness,omitempty"`      // how well the node could lead
 	Sync       int64            `json:"sync_ms,omitempty"`      // how long a sync of its disk has taken recently
@@ -62,7 +62,7 @@ type pong struct {
 	status.Condition                   // figures for operators, such as the release and the free disk space
 }
 
-// pinger sends pings, and remembers the last answer of each peer.
+// pinger sends pings, and remembers the last response of each peer.
 type pinger struct {
 	*process            // cfg, log and backOff
 	conns    *rpc.Conns // the connections to the peers
@@ -71,34 +71,34 @@ type pinger struct {
 
 const pingTimeout = 500 * time.Millisecond
 
-func (p *pinger) ping(ctx context.Context, id string, question ping) (answer pong, _ error) {
-	question.From = p.cfg.NodeID
+func (p *pinger) ping(ctx context.Context, id string, request ping) (response pong, _ error) {
+	request.From = p.cfg.NodeID
 	ctx, cancel := context.WithTimeout(ctx, pingTimeout)
 	defer cancel()
-	if err := p.conns.To(id).AskJSON(ctx, rpc.FramePing, question, &answer); err != nil {
+	if err := p.conns.To(id).AskJSON(ctx, rpc.FramePing, request, &response); err != nil {
 		return pong{}, err
 	}
-	report := election.Report{Fitness: answer.Fitness, Sync: time.Duration(answer.Sync) * time.Millisecond, CutOff: answer.CutOffFrom == p.cfg.NodeID}
-	if status.TooOld(answer.Version) && answer.Version != p.contact(id).version {
-		p.log.Warn("a peer runs too old a release, and "+status.UpgradeStep, "peer", id, "release", answer.Version)
+	report := election.Report{Fitness: response.Fitness, Sync: time.Duration(response.Sync) * time.Millisecond, CutOff: response.CutOffFrom == p.cfg.NodeID}
+	if status.TooOld(response.Version) && response.Version != p.contact(id).version {
+		p.log.Warn("a peer runs too old a release, and "+status.UpgradeStep, "peer", id, "release", response.Version)
 	}
-	p.contacts.Store(id, contact{answer.HTTPAddr, answer.Version, answer.Role, answer.Applied, report, time.Now()})
-	return answer, nil
+	p.contacts.Store(id, contact{response.HTTPAddr, response.Version, response.Role, response.Applied, report, time.Now()})
+	return response, nil
 }
 
-// awaitPong pings a peer until it answers, but at most for voteTimeout.
+// awaitPong pings a peer until it responds, but at most for voteTimeout.
 func (p *pinger) awaitPong(ctx context.Context, id string) (pong, error) {
 	ctx, cancel := context.WithTimeout(ctx, voteTimeout)
 	defer cancel()
 	for tries := 0; ; tries++ {
-		answer, err := p.ping(ctx, id, ping{})
+		response, err := p.ping(ctx, id, ping{})
 		if err == nil || p.backOff(ctx, tries, nil) != nil {
-			return answer, err
+			return response, err
 		}
 	}
 }
 
-// contact is what a peer said when it last answered.
+// contact is what a peer said when it last responded.
 type contact struct {
 	httpAddr string // for clients
 	version  string // its release

@@ -103,7 +103,7 @@ func every(ctx context.Context, interval time.Duration) func(yield func() bool) 
 	}
 }
 
-// signal wakes the goroutine that reads ch. ch has room for one signal.
+// signal wakes the goroutine that reads ch. ch buffers one signal.
 func signal(ch chan struct{}) {
 	select {
 	case ch <- struct{}{}:

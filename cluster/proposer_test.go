@@ -12,8 +12,8 @@ import (
 )
 
 // gathering returns a proposer between two entries. The last one took 20 ms, and had so many
-// answered commands. So many others are waiting for the next one.
-func gathering(answered, waiting int) *proposer {
+// applied commands. So many others are waiting for the next one.
+func gathering(applied, waiting int) *proposer {
 	p := &proposer{open: true, wake: make(chan struct{}, 1), gatherTimer: time.NewTimer(time.Hour)}
 	for range waiting {
 		p.propose(proposal{})
@@ -22,21 +22,21 @@ func gathering(answered, waiting int) *proposer {
 	case <-p.wake:
 	default:
 	}
-	p.gather(answered, 20*time.Millisecond)
+	p.gather(applied, 20*time.Millisecond)
 	return p
 }
 
 func TestTheNextEntryWaitsForThreeInFive(t *testing.T) {
-	for _, c := range []struct{ answered, waiting, more int }{
-		{answered: 1, waiting: 0, more: 0}, // a single caller waits for nobody
-		{answered: 1, waiting: 1, more: 0},
-		{answered: 2, waiting: 0, more: 1},
-		{answered: 3, waiting: 3, more: 0},
-		{answered: 10, waiting: 0, more: 6},
-		{answered: 10, waiting: 10, more: 2},
-		{answered: 0, waiting: 10, more: 0},
+	for _, c := range []struct{ applied, waiting, more int }{
+		{applied: 1, waiting: 0, more: 0}, // a single caller waits for nobody
+		{applied: 1, waiting: 1, more: 0},
+		{applied: 2, waiting: 0, more: 1},
+		{applied: 3, waiting: 3, more: 0},
+		{applied: 10, waiting: 0, more: 6},
+		{applied: 10, waiting: 10, more: 2},
+		{applied: 0, waiting: 10, more: 0},
 	} {
-		p := gathering(c.answered, c.waiting)
+		p := gathering(c.applied, c.waiting)
 		for i := range c.more {
 			if p.nextBatch() != nil {
 				t.Fatalf("%+v: sent after %d more", c, i)

@@ -29,7 +29,7 @@ type proposal struct {
 	notAfter int64 // that of the command
 }
 
-// Each log entry has room for every lane, in this order, so no lane keeps another waiting. In one line, with syncs of
+// Each log entry has space for every lane, in this order, so no lane keeps another waiting. In one line, with syncs of
 // 200 ms, a renewal would wait 2 s behind the new keys of an overload, and 12 s behind 60 results of 600 kB.
 //
 // A RELEASE or a READ shares the lane of claims: if it passed a copy of a claim, that copy would take the key again,

@@ -15,7 +15,7 @@ import (
 	"github.com/onced/onced/cluster/status"
 )
 
-// quota measures how much room the store has. While it is full, Node.checkQuota refuses new keys.
+// quota measures how full the store is. While it is full, Node.checkQuota refuses new keys.
 type quota struct {
 	*process
 	raft  *consensus
@@ -160,8 +160,8 @@ func (n *Node) shareOfHeadroom() (int64, error) {
 	for _, node := range nodes {
 		condition := n.condition()
 		if node.Id != n.cfg.NodeID {
-			answer, _ := n.pinger.ping(n.context, node.Id, ping{}) // a silent peer has no figures, and limits nothing
-			condition = answer.Condition
+			response, _ := n.pinger.ping(n.context, node.Id, ping{}) // a silent peer has no figures, and limits nothing
+			condition = response.Condition
 		}
 		headroom, err := headroomOf(node.Id, condition)
 		if err != nil {

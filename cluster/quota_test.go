@@ -55,7 +55,7 @@ func TestAFullStoreTakesNewKeysOnceItsKeysHaveExpired(t *testing.T) {
 			t.Fatalf("a new key: %v", err)
 		}
 		c.skews[0].Store(int64(25 * time.Hour))
-		eventually.True(t, "room for a new key", func() bool { return begin() == nil })
+		eventually.True(t, "a new key to be accepted", func() bool { return begin() == nil })
 	})
 }
 

@@ -72,7 +72,7 @@ func (c *consensus) voters() (ids []string) {
 }
 
 // raftLeader has the id of the leader that raft knows, and wakes the goroutines that wait for a
-// change. That node may have died already: see failover.leaderless.
+// change. That node may have died already: see elections.leaderless.
 type raftLeader struct {
 	mu      sync.Mutex
 	id      string

@@ -186,7 +186,7 @@ func (n *Node) Ready() error {
 		}
 		return err
 	}
-	if leader, since := n.failover.cutOffFrom(); since >= maxCutOff {
+	if leader, since := n.elections.cutOffFrom(); since >= maxCutOff {
 		return fmt.Errorf("this node receives heartbeats from the leader, %s, but cannot connect to it", leader)
 	}
 	meta := n.state.Meta()
@@ -229,7 +229,7 @@ func (n *Node) AwaitState(ctx context.Context) error {
 // CutOff reports whether this node hears no leader, or cannot send it commands. That must have lasted
 // longer than it takes to replace a leader: 0.5 s, or 2.1 s with the profile wan.
 func (n *Node) CutOff() bool {
-	unreached, _ := n.failover.cutOffFrom()
+	unreached, _ := n.elections.cutOffFrom()
 	return unreached != "" || n.ready.noLeaderFor(TimeoutsOf(n.cfg.Profile).Heartbeat+pingInterval)
 }
 

@@ -69,7 +69,7 @@ func TestReadinessIsJudgedByTimeBehind(t *testing.T) {
 
 // afterFirstEntries is a platform whose network, while cut is true, delivers only a new node's first 64 entries:
 // it loses the message after those, and all later ones. Earlier heartbeats must arrive, because a node that
-// counts as unreachable gets no entries until it has answered one.
+// counts as unreachable gets no entries until it has responded to one.
 func afterFirstEntries(dir string, cut *atomic.Bool) Platform {
 	var cutOff sync.Map // by node id
 	return dropping{directory{dir}, func(to raft.ServerID, req *raft.AppendEntriesRequest) bool {
@@ -167,7 +167,7 @@ func TestTwoNodesWithTheIDsOfFormerVotersDoNotElectEachOther(t *testing.T) {
 	})
 }
 
-// withJoinedNodeAlone returns a cluster with room for size nodes, in which only n2 is left: it has joined n1, which was then removed.
+// withJoinedNodeAlone returns a cluster for up to size nodes, in which only n2 is left: it has joined n1, which was then removed.
 func withJoinedNodeAlone(t *testing.T, size int) *testCluster {
 	c := newCluster(t, size, func(cfg *Config) { cfg.Peers = nil })
 	c.start(0)

@@ -53,7 +53,7 @@ type completion struct {
 }
 
 // join reports whether pr repeats a large completion that is on its way, whose result pr then gets.
-// Otherwise the caller must queue or answer pr.
+// Otherwise the caller must queue pr, or give it a result.
 func (r *repeats) join(pr *proposal) bool {
 	if laneOf(pr.command) != resultLane {
 		return false
@@ -75,14 +75,14 @@ func (r *repeats) join(pr *proposal) bool {
 	r.joined[id] = nil
 	first := pr.done
 	pr.done = func(result rpc.Result) {
-		r.answer(id, result)
+		r.finish(id, result)
 		first(result)
 	}
 	return false
 }
 
-// answer gives the result of the first copy to those that have joined it.
-func (r *repeats) answer(id completion, result rpc.Result) {
+// finish gives the result of the first copy to those that have joined it.
+func (r *repeats) finish(id completion, result rpc.Result) {
 	r.mu.Lock()
 	joined := r.joined[id]
 	delete(r.joined, id)

@@ -13,9 +13,9 @@ import (
 	"github.com/onced/onced/internal/frames"
 )
 
-// reply answers one frame that a scripted leader gets. It returns false to hang up without an
-// answer.
-type reply func(w *frames.Writer, id uint64) (answered bool)
+// reply responds to one frame that a scripted leader gets. It returns false to hang up without a
+// response.
+type reply func(w *frames.Writer, id uint64) (responded bool)
 
 func hangUp(*frames.Writer, uint64) bool { return false }
 
@@ -39,8 +39,8 @@ func scriptedLeader(t *testing.T, replies ...reply) (n *Node, sent func() [][]by
 		for len(replies) > 0 {
 			select {
 			case conn := <-far:
-				answered := followScript(t, conn, replies)
-				payloads, replies = append(payloads, answered...), replies[len(answered):]
+				responded := followScript(t, conn, replies)
+				payloads, replies = append(payloads, responded...), replies[len(responded):]
 			case <-n.context.Done(): // it sent fewer frames than there are replies
 				return
 			}
@@ -53,7 +53,7 @@ func scriptedLeader(t *testing.T, replies ...reply) (n *Node, sent func() [][]by
 	}
 }
 
-// followScript answers the frames of one connection, until a reply or the other side hangs up.
+// followScript responds to the frames of one connection, until a reply or the other side hangs up.
 // It returns their payloads.
 func followScript(t *testing.T, conn net.Conn, replies []reply) (payloads [][]byte) {
 	w := frames.NewWriter(conn)
@@ -62,14 +62,14 @@ func followScript(t *testing.T, conn net.Conn, replies []reply) (payloads [][]by
 	if _, err := rpc.ReadConnection(r); err != nil {
 		t.Error(err)
 	}
-	for _, answer := range replies {
+	for _, response := range replies {
 		f, err := frames.Read(r, rpc.MaxFrame)
 		if err != nil {
 			t.Error(err)
 			return payloads
 		}
 		payloads = append(payloads, f.Payload)
-		if !answer(w, f.ID) {
+		if !response(w, f.ID) {
 			return payloads
 		}
 	}
@@ -77,7 +77,7 @@ func followScript(t *testing.T, conn net.Conn, replies []reply) (payloads [][]by
 	return payloads
 }
 
-// results returns replies that answer commands with these results.
+// results returns replies that respond to commands with these results.
 func results(all ...rpc.Result) (replies []reply) {
 	for _, a := range all {
 		replies = append(replies, func(w *frames.Writer, id uint64) bool {

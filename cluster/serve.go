@@ -17,7 +17,7 @@ import (
 	"github.com/onced/onced/internal/frames"
 )
 
-// This file answers the commands, pings and operators' requests that peers send (package rpc).
+// This file serves the commands, pings and operators' requests that peers send (package rpc).
 
 // incoming is one connection over which a peer sends them.
 type incoming struct {
@@ -26,7 +26,7 @@ type incoming struct {
 	connection raftfix.Connection
 }
 
-// serveCommands answers what a peer sends over one connection, until it breaks.
+// serveCommands serves what a peer sends over one connection, until it breaks.
 func (n *Node) serveCommands(_ context.Context, conn net.Conn, from string) {
 	w := frames.NewWriter(conn)
 	defer w.Stop()
@@ -39,7 +39,7 @@ func (n *Node) serveCommands(_ context.Context, conn net.Conn, from string) {
 	for err == nil {
 		var f frames.Frame
 		if f, err = frames.Read(r, rpc.MaxFrame); err == nil {
-			err = n.answer(w, f, in)
+			err = n.handleFrame(w, f, in)
 		}
 	}
 	switch {
@@ -52,8 +52,8 @@ func (n *Node) serveCommands(_ context.Context, conn net.Conn, from string) {
 
 var errMalformed = errors.New("malformed frame")
 
-// answer handles one incoming frame without blocking. After an error the connection must be closed.
-func (n *Node) answer(w *frames.Writer, f frames.Frame, in incoming) error {
+// handleFrame handles one incoming frame without blocking. After an error the connection must be closed.
+func (n *Node) handleFrame(w *frames.Writer, f frames.Frame, in incoming) error {
 	switch f.Kind {
 	case rpc.FramePropose:
 		return n.takeCommand(w, f, in)
@@ -62,7 +62,7 @@ func (n *Node) answer(w *frames.Writer, f frames.Frame, in incoming) error {
 		if err := json.Unmarshal(f.Payload, &p); err != nil {
 			return fmt.Errorf("%w: ping: %w", errMalformed, err)
 		}
-		return sendJSON(w, rpc.FramePong, f.ID, n.answerPing(in.peer, p))
+		return sendJSON(w, rpc.FramePong, f.ID, n.handlePing(in.peer, p))
 	case rpc.FrameAdmin:
 		var req adminRequest
 		if err := json.Unmarshal(f.Payload, &req); err != nil {
@@ -71,15 +71,15 @@ func (n *Node) answer(w *frames.Writer, f frames.Frame, in incoming) error {
 		n.spawn(func() {
 			ctx, cancel := context.WithTimeout(n.context, adminTimeout)
 			defer cancel()
-			_ = sendJSON(w, rpc.FrameAdminAnswer, f.ID, answerOf(n.admin.serve(ctx, req)))
+			_ = sendJSON(w, rpc.FrameAdminResponse, f.ID, adminResponseOf(n.admin.serve(ctx, req)))
 		})
 		return nil
 	}
 	return fmt.Errorf("%w of type %d", errMalformed, f.Kind)
 }
 
-// takeCommand proposes a command that a peer has encoded. If this node does not lead, it answers
-// notApplied, and the peer looks for the leader. Two kinds of commands always get that answer:
+// takeCommand proposes a command that a peer has encoded. If this node does not lead, it responds with
+// notApplied, and the peer looks for the leader. Two kinds of commands always get that response:
 //
 //   - One that this binary does not understand. In the log it would stop every node of this
 //     release. A newer leader may take it.
@@ -109,22 +109,22 @@ func sendJSON(w *frames.Writer, kind frames.Kind, id uint64, v any) error {
 	return nil
 }
 
-// answerPing takes what a ping announces, and answers what it asks for.
-func (n *Node) answerPing(from string, question ping) pong {
+// handlePing takes what a ping announces, and returns what it asks for.
+func (n *Node) handlePing(from string, request ping) pong {
 	var changes []status.LeaderChange
 	// Trust an announcement only if this node's raft also takes its sender for the leader.
-	if leader, _ := n.raft.leader.get(); question.Leader && leader == question.From {
-		n.clock.SetAnnounced(question.Time)
-		n.clock.SetAhead(question.Ahead)
-		n.ready.setLeaderApplied(question.Applied)
-		changes = n.history.setFromLeader(question.From, question.Changes)
+	if leader, _ := n.raft.leader.get(); request.Leader && leader == request.From {
+		n.clock.SetAnnounced(request.Time)
+		n.clock.SetAhead(request.Ahead)
+		n.ready.setLeaderApplied(request.Applied)
+		changes = n.history.setFromLeader(request.From, request.Changes)
 	}
-	if question.AwaitsClocks {
+	if request.AwaitsClocks {
 		n.ready.noteClockWait()
 	}
 	notReady := n.Ready()
 	_, sync := n.health.syncTimes()
-	answer := pong{
+	response := pong{
 		Wall:      n.cfg.Clock().UnixMilli(),
 		Applied:   n.state.Applied(),
 		Logged:    n.raft.LastIndex(),
@@ -142,18 +142,18 @@ func (n *Node) answerPing(from string, question ping) pong {
 		Changes:   changes,
 		Condition: n.condition(),
 	}
-	answer.CutOffFrom, _ = n.failover.cutOffFrom()
+	response.CutOffFrom, _ = n.elections.cutOffFrom()
 	if notReady != nil {
-		answer.Reason = notReady.Error()
+		response.Reason = notReady.Error()
 	}
-	if question.Gateways {
-		answer.Gateways = n.gateways.list(time.Now())
+	if request.Gateways {
+		response.Gateways = n.gateways.list(time.Now())
 	}
-	if question.Uses != nil {
-		answer.Uses = new(n.uses.merge(*question.Uses))
+	if request.Uses != nil {
+		response.Uses = new(n.uses.merge(*request.Uses))
 	}
-	if question.Candidacy != nil {
-		answer.PreVote = n.failover.step(election.Asked{From: from, Candidacy: *question.Candidacy}).answer
+	if request.Candidacy != nil {
+		response.PreVote = n.elections.step(election.Asked{From: from, Candidacy: *request.Candidacy}).preVote
 	}
-	return answer
+	return response
 }

@@ -49,23 +49,23 @@ func (n *Node) Status(ctx context.Context) (status.Cluster, error) {
 	s.Leader, s.Term = leadership.Leader, leadership.Term
 	servers := n.raft.servers()
 	s.Nodes = make([]status.Node, len(servers))
-	answers := make([]pong, len(servers))
-	question := ping{Gateways: true}
+	responses := make([]pong, len(servers))
+	request := ping{Gateways: true}
 	hasExpiringSecret := func(t *fsm.Token) bool { return len(t.Secrets) > 1 || t.ExpiresAt != 0 } // a rotated token has two
 	if slices.ContainsFunc(n.state.Tokens(), hasExpiringSecret) {
-		question.Uses = new(n.uses.known()) // for EndingTokens: all nodes exchange when secrets were last used
+		request.Uses = new(n.uses.known()) // for EndingTokens: all nodes exchange when secrets were last used
 	}
 	var asking sync.WaitGroup
 	for i, srv := range servers {
-		asking.Go(func() { s.Nodes[i], answers[i] = n.nodeStatus(ctx, srv, question) })
+		asking.Go(func() { s.Nodes[i], responses[i] = n.nodeStatus(ctx, srv, request) })
 	}
 	asking.Wait()
 	var gateways [][]reportedGateway
 	var claimedAt uint64 // a deposed leader may not know it yet: of two claims, that with more applied entries counts
-	for i, answer := range answers {
-		gateways = append(gateways, answer.Gateways)
-		if id := s.Nodes[i].ID; s.Leader == "" && id != s.Node && answer.Role == raft.Leader.String() && answer.Applied >= claimedAt {
-			s.ClaimedLeader, claimedAt = id, answer.Applied
+	for i, response := range responses {
+		gateways = append(gateways, response.Gateways)
+		if id := s.Nodes[i].ID; s.Leader == "" && id != s.Node && response.Role == raft.Leader.String() && response.Applied >= claimedAt {
+			s.ClaimedLeader, claimedAt = id, response.Applied
 		}
 	}
 	s.Gateways, s.EndingTokens = latestReports(gateways), endingSecrets(n.Tokens(), n.uses.known(), n.Now())
@@ -78,34 +78,34 @@ func (n *Node) Status(ctx context.Context) (status.Cluster, error) {
 }
 
 // nodeStatus pings one node, which may be this one. It also returns the node's response.
-func (n *Node) nodeStatus(ctx context.Context, srv raft.Server, question ping) (status.Node, pong) {
+func (n *Node) nodeStatus(ctx context.Context, srv raft.Server, request ping) (status.Node, pong) {
 	s := status.Node{ID: string(srv.ID), RaftAddr: string(srv.Address), Voter: srv.Suffrage == raft.Voter, TLS: "unknown"}
-	var answer pong
+	var response pong
 	asked := time.Now()
 	last := contact{at: asked}
 	if s.ID == n.cfg.NodeID {
-		answer = n.answerPing(s.ID, ping{Gateways: true})
+		response = n.handlePing(s.ID, ping{Gateways: true})
 	} else {
 		var err error
-		answer, err = n.pinger.ping(ctx, s.ID, question)
+		response, err = n.pinger.ping(ctx, s.ID, request)
 		last = n.pinger.contact(s.ID)
 		if err != nil {
-			answer = pong{HTTPAddr: last.httpAddr, TLS: s.TLS}
+			response = pong{HTTPAddr: last.httpAddr, TLS: s.TLS}
 		}
-		if answer.Uses != nil {
-			n.uses.merge(*answer.Uses)
+		if response.Uses != nil {
+			n.uses.merge(*response.Uses)
 		}
 	}
-	if n.clock.IsAnnounced() && answer.Wall != 0 { // both cluster time and the peer's wall clock are known
+	if n.clock.IsAnnounced() && response.Wall != 0 { // both cluster time and the peer's wall clock are known
 		// The peer read its clock about half a round trip ago.
-		s.ClockAhead = new(answer.Wall + time.Since(asked).Milliseconds()/2 - n.Now() + n.clock.AheadOfClocks().Milliseconds())
+		s.ClockAhead = new(response.Wall + time.Since(asked).Milliseconds()/2 - n.Now() + n.clock.AheadOfClocks().Milliseconds())
 	}
 	if !last.at.IsZero() {
 		s.LastContact = new(status.Stamp(last.at.UnixMilli()))
 	}
-	s.HTTPAddr, s.AppliedIndex, s.SettingsDigest, s.Healthy, s.Reason = answer.HTTPAddr, answer.Applied, answer.Settings, answer.Ready, answer.Reason
-	s.TLS, s.ClusterFile, s.Condition = cmp.Or(answer.TLS, "off"), answer.File, answer.Condition
-	return s, answer
+	s.HTTPAddr, s.AppliedIndex, s.SettingsDigest, s.Healthy, s.Reason = response.HTTPAddr, response.Applied, response.Settings, response.Ready, response.Reason
+	s.TLS, s.ClusterFile, s.Condition = cmp.Or(response.TLS, "off"), response.File, response.Condition
+	return s, response
 }
 
 // Leadership returns the leader that this node knows, and the last changes of leader.
@@ -115,7 +115,7 @@ func (n *Node) Leadership() status.Leadership {
 		return l
 	}
 	l.Term = n.raft.term()
-	if n.failover.leaderless() {
+	if n.elections.leaderless() {
 		l.Changes = n.history.underWay(l.Term) // also lists the election that is going on
 	} else {
 		_, id := n.raft.LeaderWithID()
@@ -149,7 +149,7 @@ const (
 	maxProblemsListed = 512
 )
 
-// reportedGateway is a gateway in the answer to a ping, and how long ago it reported.
+// reportedGateway is a gateway in the response to a ping, and how long ago it reported.
 type reportedGateway struct {
 	status.Gateway
 	Settings string        `json:"settings"` // Gateway.Settings
@@ -206,11 +206,11 @@ func (gs *gateways) list(now time.Time) (all []reportedGateway) {
 	gs.mu.Lock()
 	defer gs.mu.Unlock()
 	gs.forgetLocked(now)
-	room := maxProblemsListed
+	left := maxProblemsListed
 	for _, id := range slices.Sorted(maps.Keys(gs.reports)) {
 		r := gs.reports[id]
-		r.Problems = r.Problems[:min(len(r.Problems), room)]
-		room -= len(r.Problems)
+		r.Problems = r.Problems[:min(len(r.Problems), left)]
+		left -= len(r.Problems)
 		all = append(all, reportedGateway{r.Gateway, r.Settings, now.Sub(r.at)})
 	}
 	return all
@@ -367,7 +367,7 @@ func (h *leaderHistory) noteElected(term uint64) {
 	h.announcedAt, h.silence.from = time.Now(), time.Time{}
 }
 
-// noteLost sets lostAt, once for each lost leader. failover.step calls it while no living leader is known.
+// noteLost sets lostAt, once for each lost leader. elections.step calls it while no living leader is known.
 // v.Leader is the leader that raft still knows, if any, and v.Heard when a leader was last heard.
 // dead says which leader this node last found dead, and when. It may be left from an earlier failure.
 // A leader that transfers leadership is not lost: no case of the switch applies, and lostAt stays zero.

@@ -86,7 +86,7 @@ func (k *timekeeper) logDisagreement(d *clock.Disagreement) {
 }
 
 // pingServers asks every other server for its clock, and announces cluster time. It does not wait
-// for the answers.
+// for the responses.
 func (k *timekeeper) pingServers(ctx context.Context) {
 	k.clock.SetVoters(k.raft.voters())
 	now, knowsTime := k.clock.Stamp()
@@ -115,9 +115,9 @@ func (k *timekeeper) pingServers(ctx context.Context) {
 		k.spawn(func() {
 			defer k.pinging.Delete(id)
 			asked := time.Now()
-			if answer, err := k.pinger.ping(ctx, id, announcement); err == nil {
-				k.clock.SetPeer(id, answer.Wall, asked)
-				k.history.addEarlier(answer.Changes)
+			if response, err := k.pinger.ping(ctx, id, announcement); err == nil {
+				k.clock.SetPeer(id, response.Wall, asked)
+				k.history.addEarlier(response.Changes)
 				signal(k.clockUpdated)
 			}
 		})

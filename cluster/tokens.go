@@ -61,13 +61,13 @@ func (n *Node) ExchangeTokenUses(ctx context.Context) TokenUses {
 		return uses
 	}
 	for _, node := range n.state.Meta().OtherNodes(n.cfg.NodeID) {
-		answer, err := n.pinger.ping(ctx, node.Id, ping{Uses: &uses})
-		if err != nil || answer.Uses == nil {
+		response, err := n.pinger.ping(ctx, node.Id, ping{Uses: &uses})
+		if err != nil || response.Uses == nil {
 			complete = false
 			continue
 		}
-		n.uses.notePeerKnows(*answer.Uses)
-		uses = n.uses.merge(*answer.Uses)
+		n.uses.notePeerKnows(*response.Uses)
+		uses = n.uses.merge(*response.Uses)
 	}
 	if !complete {
 		uses.Since = 0 // tells the caller that uses may be missing

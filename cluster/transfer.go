@@ -98,7 +98,7 @@ func (t *transfers) awaitSuccessor(ctx context.Context, to string) error {
 	}
 }
 
-// awaitTargets waits until a voter has caught up: it has answered a ping since this call began, and has
+// awaitTargets waits until a voter has caught up: it has responded to a ping since this call began, and has
 // applied all that this node had applied then. It returns all such voters, or only to if that is not "".
 func (t *transfers) awaitTargets(ctx context.Context, to string) ([]raft.Server, error) {
 	ctx, cancel := context.WithTimeout(ctx, catchUpTimeout)
@@ -119,7 +119,7 @@ func (t *transfers) awaitTargets(ctx context.Context, to string) ([]raft.Server,
 }
 
 // fitTargets returns the fit voters, sorted by how much they have applied, the most first. A fit one
-// has answered a ping after since, has applied the entry at index, can lead, and is no candidate. If to
+// has responded to a ping after since, has applied the entry at index, can lead, and is no candidate. If to
 // is not "", only that voter counts. If none is fit, the error is that of the voter that came closest.
 func (t *transfers) fitTargets(to string, since time.Time, index uint64) (fit []raft.Server, err error) {
 	// From worst to closest. If n2 is unreachable and n3 only lags, the error is errTargetBehind.

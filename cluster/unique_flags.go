@@ -72,8 +72,8 @@ func (n *Node) RemoveUnique(ctx context.Context, field string) (*fsm.Outcome, er
 	for _, node := range n.state.Meta().Nodes {
 		flags := n.cfg.Unique
 		if node.Id != n.cfg.NodeID {
-			answer, _ := n.pinger.ping(ctx, node.Id, ping{})
-			flags = answer.Unique
+			response, _ := n.pinger.ping(ctx, node.Id, ping{})
+			flags = response.Unique
 		}
 		if slices.Contains(flags, field) {
 			return nil, fmt.Errorf("%w: %s runs with --unique %s, and would add it again: restart every node without that field first", ErrConflict, node.Id, field)

@@ -41,7 +41,7 @@ type Clock struct {
 	self string
 
 	mu        sync.Mutex
-	peers     map[string]reading // the peers' wall clocks, as answered in this term and since the last jump
+	peers     map[string]reading // the peers' wall clocks, as reported in this term and since the last jump
 	own       jumpWatch
 	start     startWait
 	voters    []string
@@ -89,7 +89,7 @@ func New(self string, wall func() time.Time) *Clock {
 }
 
 // StartTerm forgets the peers' clocks. A new leader stamps nothing until a majority has
-// answered in its own term.
+// responded in its own term.
 func (c *Clock) StartTerm() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -104,15 +104,15 @@ func (c *Clock) SetVoters(ids []string) {
 	c.voters = ids
 }
 
-// SetPeer takes a peer's answer: its clock showed ms at some moment since asked.
+// SetPeer takes a peer's response: its clock showed ms at some moment since asked.
 //
-// If the answer took 400 ms, the clock now shows between ms and ms+400. As long as our estimate
+// If the response took 400 ms, the clock now shows between ms and ms+400. As long as our estimate
 // is within these bounds it stays, otherwise it moves to the nearer one. Taking ms itself would
-// set time back with each slow answer, and leases granted meanwhile would expire early.
+// set time back with each slow response, and leases granted meanwhile would expire early.
 func (c *Clock) SetPeer(peer string, ms int64, asked time.Time) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.own.jumpedSince(asked) { // the peer may have answered before a sleep
+	if c.own.jumpedSince(asked) { // the peer may have responded before a sleep
 		return
 	}
 	estimate, ok := c.peers[peer]
@@ -159,7 +159,7 @@ func (c *Clock) SetApplied(ms int64) {
 }
 
 // Stamp returns the time for a log entry. It returns false until a majority of the voters has
-// answered in this term, and again after this host's clock has jumped ahead (jumpWatch). After a start,
+// responded in this term, and again after this host's clock has jumped ahead (jumpWatch). After a start,
 // it may also wait for the other voters (startWait).
 func (c *Clock) Stamp() (int64, bool) {
 	c.mu.Lock()
@@ -168,22 +168,22 @@ func (c *Clock) Stamp() (int64, bool) {
 	if jumped {
 		clear(c.peers)
 	}
-	var buffer [8]int64 // room for the usual number of voters, without an allocation
+	var buffer [8]int64 // capacity for the usual number of voters, without an allocation
 	times := buffer[:0]
-	answered := 0 // voters, in this term
+	responded := 0 // voters, in this term
 	for _, id := range c.voters {
 		if id == c.self {
 			times = append(times, own)
-			answered++
+			responded++
 		} else if r, ok := c.peers[id]; ok {
-			if time.Since(r.at) <= readingTimeout { // otherwise it has answered, but counts as silent now
+			if time.Since(r.at) <= readingTimeout { // otherwise it has responded, but counts as silent now
 				times = append(times, r.now())
 			}
-			answered++
+			responded++
 		}
 	}
 	majority := len(c.voters)/2 + 1
-	if answered < majority || c.waitsAtStartLocked(own) {
+	if responded < majority || c.waitsAtStartLocked(own) {
 		return 0, false
 	}
 	if ms, ok := c.lastKnownLocked(); ok {

@@ -48,8 +48,8 @@ func TestStampIsTheHighestTimeThatAMajorityHasReached(t *testing.T) {
 	}
 }
 
-// A late answer shows what the clock was, not what it is.
-func TestALateAnswerHoldsTimeBackForNoLease(t *testing.T) {
+// A late response shows what the clock was, not what it is.
+func TestALateResponseHoldsTimeBackForNoLease(t *testing.T) {
 	const late = 400 * time.Millisecond
 	for fraction := time.Duration(0); fraction < time.Millisecond; fraction += 70 * time.Microsecond {
 		synctest.Test(t, func(t *testing.T) {
@@ -58,7 +58,7 @@ func TestALateAnswerHoldsTimeBackForNoLease(t *testing.T) {
 			c.SetAnnounced(time.Now().UnixMilli()) // from the leader of the last term
 			c.SetAnnounced(time.Now().Add(-late).UnixMilli())
 			skew := time.Duration(0)
-			answer := func(after time.Duration) {
+			response := func(after time.Duration) {
 				time.Sleep(fraction)
 				asked, wall := time.Now(), time.Now().Add(skew).UnixMilli()
 				time.Sleep(after + fraction)
@@ -66,14 +66,14 @@ func TestALateAnswerHoldsTimeBackForNoLease(t *testing.T) {
 				c.SetPeer("c", wall, asked)
 				got, ok := c.Stamp()
 				if off := got - time.Now().Add(skew).UnixMilli(); !ok || off < -1 || off > 1 {
-					t.Errorf("after an answer that took %v, %v late, stamp is %d ms from true time", after, fraction, off)
+					t.Errorf("after a response that took %v, %v late, stamp is %d ms from true time", after, fraction, off)
 				}
 			}
 			for _, after := range []time.Duration{late, 0, late, late, 0, late} {
-				answer(after)
+				response(after)
 			}
 			skew = -time.Hour // a majority's
-			answer(late)
+			response(late)
 		})
 	}
 }
@@ -105,7 +105,7 @@ func TestAVoterThatIsAwayIsWhereClusterTimeWas(t *testing.T) {
 	for _, tt := range []struct {
 		name  string
 		own   time.Duration
-		other time.Duration // the clock of the voter that answers
+		other time.Duration // the clock of the voter that responds
 		told  time.Duration // cluster time, as the last leader announced it
 		want  time.Duration
 	}{
@@ -142,7 +142,7 @@ func TestAClockThatIsNotHeardAnyMoreCountsForAWhileOnly(t *testing.T) {
 		name string
 		own  time.Duration // how far the leader's clock is from true time after 10 s
 		was  time.Duration // the same for the clock of the voter that is lost
-		b    bool          // the other voter answers
+		b    bool          // the other voter responds
 	}{
 		{"it was ahead, and the leader's goes ahead later", hour, hour, true},
 		{"it was behind, and the leader's falls behind later", -hour, -hour, true},
@@ -163,7 +163,7 @@ func TestAClockThatIsNotHeardAnyMoreCountsForAWhileOnly(t *testing.T) {
 						c.SetPeer("b", time.Now().UnixMilli(), time.Now())
 					}
 					got, ok := c.Stamp()
-					waits := own > 0 && !tt.b // for an answer from after its jump
+					waits := own > 0 && !tt.b // for a response from after its jump
 					if off := time.Duration(got-time.Now().UnixMilli()) * time.Millisecond; ok == waits || ok && off != 0 {
 						t.Fatalf("after %v stamp is %v from true time (%v)", time.Since(startedAt), off, ok)
 					}

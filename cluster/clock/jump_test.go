@@ -37,10 +37,10 @@ func TestAfterAJumpOnlyLaterPingsCount(t *testing.T) {
 				asked := time.Now()
 				time.Sleep(time.Millisecond)
 				own = tt.own
-				for _, peer := range []string{"b", "c"} { // b answers before the leader notices the jump, and c after
+				for _, peer := range []string{"b", "c"} { // b responds before the leader notices the jump, and c after
 					c.SetPeer(peer, asked.UnixMilli(), asked)
 					if _, ok := c.Stamp(); ok == tt.waits {
-						t.Fatalf("after %s has answered a ping from before the jump, there is a stamp: %t", peer, ok)
+						t.Fatalf("after %s has responded to a ping from before the jump, there is a stamp: %t", peer, ok)
 					}
 				}
 				want := time.Now().Add(tt.peers).UnixMilli()

@@ -35,7 +35,7 @@ const (
 
 // Disagreement says why the leader has begun to wait for a clock, or what it knew when it gave up.
 type Disagreement struct {
-	Clocks map[string]time.Time // of the voters that have answered in this term
+	Clocks map[string]time.Time // of the voters that have responded in this term
 	Silent []string
 	GaveUp bool
 }
@@ -68,17 +68,17 @@ func (c *Clock) waitsAtStartLocked(own int64) bool {
 // the wait.
 func (c *Clock) disagreementLocked(own int64) *Disagreement {
 	d := &Disagreement{Clocks: map[string]time.Time{}}
-	var times, current []int64 // of all that have answered, and of those that are not silent
+	var times, current []int64 // of all that have responded, and of those that are not silent
 	for _, id := range c.voters {
-		r, answered := c.peers[id]
+		r, responded := c.peers[id]
 		if id == c.self {
-			r, answered = reading{own, time.Now()}, true
+			r, responded = reading{own, time.Now()}, true
 		}
-		if answered {
+		if responded {
 			times = append(times, r.now())
 			d.Clocks[id] = time.UnixMilli(r.now())
 		}
-		if !answered || time.Since(r.at) > readingTimeout {
+		if !responded || time.Since(r.at) > readingTimeout {
 			d.Silent = append(d.Silent, id)
 		} else {
 			current = append(current, r.now())

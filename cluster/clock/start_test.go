@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// skews says how far the clock of each peer that answers is from true time.
+// skews says how far the clock of each peer that responds is from true time.
 type skews = map[string]time.Duration
 
 // pingUntilStamp pings like a leader, for up to limit. It returns how long there was no stamp.
@@ -48,7 +48,7 @@ func TestHowLongALeaderWaitsAfterAStart(t *testing.T) {
 		"three of five agree":          {func(c *Clock) { c.SetVoters([]string{"a", "b", "c", "d", "e"}) }, skews{"b": -time.Hour, "c": 0, "d": 0}, 0},
 		"two voters agree":             {func(c *Clock) { c.SetVoters([]string{"a", "b"}) }, skews{"b": 0}, 0},
 		"two voters disagree":          {func(c *Clock) { c.SetVoters([]string{"a", "b"}) }, slow, 30 * s},
-		"the third voter answers":      {waits10s, skews{"b": -time.Hour, "c": 0}, 0},
+		"the third voter responds":     {waits10s, skews{"b": -time.Hour, "c": 0}, 0},
 		"the clock is corrected":       {waits10s, skews{"b": 0}, 0},
 		"the other voter falls silent": {waits10s, nil, 20 * s},
 		"it leads again an hour later": {func(c *Clock) { waits10s(c); time.Sleep(time.Hour); c.StartTerm() }, slow, 20 * s},

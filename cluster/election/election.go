@@ -1,13 +1,13 @@
 // Package election decides when a node stands for election, whom it supports, and when a leader
 // gives up the lead. It has no goroutines, no clock and no raft: package cluster gives it events,
-// and carries out its actions. Raft still counts the votes, so a mistake here costs time, not data.
+// and carries out its actions. Raft still counts the votes, so a bug here costs time, not data.
 //
 // Raft alone waits until it has heard no leader for 400 to 1,200 ms. But when a process dies, the
 // kernel closes its connections and refuses new ones:
 //
 //	 0 ms  n1, the leader, is killed; its connections to n2 and n3 break   Disconnected
 //	 1 ms  n2 and n3 dial n1 and are refused: it is dead                   Probe, FoundDead
-//	 2 ms  n2 asks n3 for a pre-vote, and gets it                          Ask, Answered
+//	 2 ms  n2 asks n3 for a pre-vote, and gets it                          Ask, Responded
 //	 3 ms  n2 tells its raft to stand for election                         Stand
 //	10 ms  n2 leads
 //
@@ -58,7 +58,7 @@ type Election struct {
 	rounds int       // how many it has begun
 	askAt  time.Time // the next round begins no earlier
 
-	link     link     // as a follower: whether its pings reach the leader (reach.go)
+	reach    reach    // as a follower: whether its pings reach the leader (reach.go)
 	transfer transfer // as the leader: when it may transfer leadership (reach.go)
 }
 
@@ -80,18 +80,18 @@ func (e *Election) Step(now time.Time, v View, event Event) (actions []Action) {
 		}
 	case Asked: // a candidate asks for a pre-vote, as in the example above
 		e.noteCandidate(now, v, event.Position)
-		actions = append(actions, Answer{e.answer(now, v, event)})
+		actions = append(actions, Respond{e.preVote(now, v, event)})
 	case RaftAsked: // a candidate asks for a pre-vote in one of raft's own elections
 		e.noteCandidate(now, v, event.Log)
-		answer := Granted
+		preVote := Granted
 		if e.electing(now, v) { // raft would grant it even while it stands itself
-			answer = Refused
+			preVote = Refused
 		}
-		actions = append(actions, Answer{answer})
-	case Answered:
+		actions = append(actions, Respond{preVote})
+	case Responded:
 		e.count(now, event)
 	case Pinged: // a ping to the leader has ended
-		e.link.note(now, event)
+		e.reach.note(now, event)
 	case Transferred: // a transfer of leadership has ended
 		e.transfer = transfer{notBefore: now.Add(transferPause)}
 	}
@@ -101,7 +101,7 @@ func (e *Election) Step(now time.Time, v View, event Event) (actions []Action) {
 	case e.Leaderless(now, v):
 		return append(actions, e.campaign(now, v)...) // round.go
 	}
-	return append(actions, e.link.ping(now)...)
+	return append(actions, e.reach.ping(now)...)
 }
 
 func (e *Election) observe(now time.Time, v View) {
@@ -113,10 +113,10 @@ func (e *Election) observe(now time.Time, v View) {
 	}
 	if !e.Leaderless(now, v) {
 		e.leaderlessSince, e.aheadSince, e.askAt, e.round = time.Time{}, time.Time{}, time.Time{}, nil
-		e.link.follow(v.Leader)
+		e.reach.follow(v.Leader)
 	} else if e.leaderlessSince.IsZero() {
 		e.leaderlessSince = now
-		e.link.follow("")
+		e.reach.follow("")
 	}
 }
 
@@ -131,8 +131,8 @@ func (e *Election) Next(now time.Time, v View) time.Duration {
 		return max(e.askAt.Sub(now), pingInterval/4)
 	case v.Leader == e.id, silentIn <= 0: // it leads, or a heartbeat may wait in raft's queue (Leaderless)
 		return pingInterval / 4
-	case e.link.sentAt.IsZero(): // no ping to the leader is in flight
-		return min(silentIn, e.link.pingAt.Sub(now))
+	case e.reach.sentAt.IsZero(): // no ping to the leader is in flight
+		return min(silentIn, e.reach.pingAt.Sub(now))
 	default:
 		return min(silentIn, pingInterval)
 	}
@@ -193,8 +193,8 @@ func (e *Election) noteCandidate(now time.Time, v View, log Position) {
 	}
 }
 
-// answer decides whether a candidate gets this node's pre-vote.
-func (e *Election) answer(now time.Time, v View, c Asked) PreVote {
+// preVote decides whether a candidate gets this node's pre-vote.
+func (e *Election) preVote(now time.Time, v View, c Asked) PreVote {
 	if v.Term > c.Term || !e.Leaderless(now, v) || e.electing(now, v) {
 		return Refused
 	}

@@ -64,7 +64,7 @@ func TestEventsAndTheirActions(t *testing.T) {
 			{0, nil, Disconnected{"n3"}, pingN1},
 			{0, nil, Disconnected{"n1"}, do(Probe{"n1", 5, at(0)})},
 			{1, nil, n1IsDead, asks(1)},
-			{2, nil, Answered{"n3", 1, Granted}, do(Stand{5})},
+			{2, nil, Responded{"n3", 1, Granted}, do(Stand{5})},
 			{7, nil, Tick{}, nil},
 		},
 		"the leader falls silent": {
@@ -76,65 +76,65 @@ func TestEventsAndTheirActions(t *testing.T) {
 		},
 		"a leader that is heard after the probe lives": {
 			{1, nil, n1IsDead, asks(1)},
-			{2, heard(2), Answered{"n3", 1, Granted}, pingN1},
+			{2, heard(2), Responded{"n3", 1, Granted}, pingN1},
 		},
 		"a probe of an earlier term does not count": {
 			{1, func(v *View) { v.Term = 6 }, n1IsDead, pingN1},
 		},
 		"without a majority it asks again, and does not stand": {
 			{1, nil, n1IsDead, asks(1)},
-			{2, nil, Answered{"n3", 1, Refused}, nil},
+			{2, nil, Responded{"n3", 1, Refused}, nil},
 			{7, nil, Tick{}, do(Ask{"n3", 1, equal})},
 			{101, nil, Tick{}, nil},
 			{106, nil, Tick{}, asks(2)},
-			{107, nil, Answered{"n3", 1, Granted}, nil}, // too late
+			{107, nil, Responded{"n3", 1, Granted}, nil}, // too late
 			{1100, nil, Tick{}, nil},
 			{1299, nil, Tick{}, nil}, // the others seem to be lost too
 			{1300, nil, Tick{}, asks(3)},
 		},
 		"it waits a moment for the last voter": {
 			{1, five, n1IsDead, fiveAsks},
-			{2, nil, Answered{"n3", 1, Granted}, nil},
-			{3, nil, Answered{"n4", 1, Granted}, nil},
+			{2, nil, Responded{"n3", 1, Granted}, nil},
+			{3, nil, Responded{"n4", 1, Granted}, nil},
 			{13, nil, Tick{}, do(Stand{5})},
 		},
 		"the last voter is the better candidate": {
 			{1, five, n1IsDead, fiveAsks},
-			{2, nil, Answered{"n3", 1, Granted}, nil},
-			{3, nil, Answered{"n4", 1, Granted}, nil},
-			{4, nil, Answered{"n5", 1, Better}, nil},
+			{2, nil, Responded{"n3", 1, Granted}, nil},
+			{3, nil, Responded{"n4", 1, Granted}, nil},
+			{4, nil, Responded{"n5", 1, Better}, nil},
 		},
 		"a follower of a living leader grants nothing": {
-			{1, nil, Asked{"n3", longer}, do(Answer{Refused}, Ping{"n1"})},
+			{1, nil, Asked{"n3", longer}, do(Respond{Refused}, Ping{"n1"})},
 		},
 		"the longer log wins, and then the lower id": {
 			{1, nil, n1IsDead, asks(1)},
-			{2, nil, Asked{"n3", shorter}, do(Answer{Better})},
-			{2, nil, Asked{"n3", Candidacy{5, Position{4, 9}}}, do(Answer{Better})}, // it ends in an earlier term
-			{2, nil, Asked{"n3", equal}, do(Answer{Better})},
-			{2, nil, Asked{"n3", Candidacy{4, Position{5, 8}}}, do(Answer{Refused})},
-			{2, nil, Asked{"n1", equal}, do(Answer{Granted})},
-			{2, nil, Asked{"n3", longer}, do(Answer{Granted})},
+			{2, nil, Asked{"n3", shorter}, do(Respond{Better})},
+			{2, nil, Asked{"n3", Candidacy{5, Position{4, 9}}}, do(Respond{Better})}, // it ends in an earlier term
+			{2, nil, Asked{"n3", equal}, do(Respond{Better})},
+			{2, nil, Asked{"n3", Candidacy{4, Position{5, 8}}}, do(Respond{Refused})},
+			{2, nil, Asked{"n1", equal}, do(Respond{Granted})},
+			{2, nil, Asked{"n3", longer}, do(Respond{Granted})},
 		},
 		"a node that has granted a pre-vote does not stand": {
 			{1, nil, n1IsDead, asks(1)},
-			{2, nil, Asked{"n3", longer}, do(Answer{Granted})},
-			{3, nil, Answered{"n3", 1, Granted}, nil},
+			{2, nil, Asked{"n3", longer}, do(Respond{Granted})},
+			{3, nil, Responded{"n3", 1, Granted}, nil},
 			{101, nil, Tick{}, nil},
 			{102, nil, Tick{}, asks(2)},
 		},
 		"a node without a vote does not stand": {
 			{1, func(v *View) { v.Voters = []string{"n1", "n3"} }, n1IsDead, nil},
-			{2, nil, Asked{"n3", equal}, do(Answer{Granted})},
+			{2, nil, Asked{"n3", equal}, do(Respond{Granted})},
 		},
 		"a cluster of one needs no pre-vote": {
 			{0, func(v *View) { v.Leader, v.Voters = "", []string{"n2"} }, Tick{}, do(Stand{5})},
 		},
 		"an election is not disturbed, the longer the slower the disk": {
 			{0, func(v *View) { v.Term, v.Leader, v.Sync = 6, "", 150*ms }, Tick{}, nil},
-			{900, nil, Asked{"n3", Candidacy{6, Position{5, 8}}}, do(Answer{Refused})},
-			{949, nil, RaftAsked{Position{5, 8}}, do(Answer{Refused})},
-			{950, nil, RaftAsked{Position{5, 8}}, do(Answer{Granted}, Ask{"n1", 1, Candidacy{6, Position{5, 7}}}, Ask{"n3", 1, Candidacy{6, Position{5, 7}}})},
+			{900, nil, Asked{"n3", Candidacy{6, Position{5, 8}}}, do(Respond{Refused})},
+			{949, nil, RaftAsked{Position{5, 8}}, do(Respond{Refused})},
+			{950, nil, RaftAsked{Position{5, 8}}, do(Respond{Granted}, Ask{"n1", 1, Candidacy{6, Position{5, 7}}}, Ask{"n3", 1, Candidacy{6, Position{5, 7}}})},
 		},
 		"a leader that dies right after its election is replaced at once": {
 			{0, func(v *View) { v.Term = 6 }, Tick{}, pingN1},
@@ -142,31 +142,31 @@ func TestEventsAndTheirActions(t *testing.T) {
 		},
 		"a reluctant node lets the others go first": {
 			{1, is(Reluctant), n1IsDead, nil},
-			{2, nil, Asked{"n3", equal}, do(Answer{Granted})},
+			{2, nil, Asked{"n3", equal}, do(Respond{Granted})},
 			{200, nil, Tick{}, nil},
 			{201, nil, Tick{}, asks(1)},
 		},
 		"a loading node does not stand": {
 			{1, is(CannotApply), n1IsDead, nil},
-			{2, nil, Asked{"n3", equal}, do(Answer{Granted})},
+			{2, nil, Asked{"n3", equal}, do(Respond{Granted})},
 			{9000, nil, Tick{}, nil},
 		},
 		"unless nobody wins without its entries": {
 			{1, is(CannotApply), n1IsDead, nil},
-			{2, nil, Asked{"n3", shorter}, do(Answer{Refused})},
-			{301, nil, Asked{"n3", shorter}, do(Answer{Refused})},
+			{2, nil, Asked{"n3", shorter}, do(Respond{Refused})},
+			{301, nil, Asked{"n3", shorter}, do(Respond{Refused})},
 			{302, nil, Tick{}, asks(1)},
-			{303, nil, Asked{"n3", equal}, do(Answer{Granted})}, // n3 has them now
+			{303, nil, Asked{"n3", equal}, do(Respond{Granted})}, // n3 has them now
 			{9000, nil, Tick{}, nil},
 		},
 		"it also learns that from a candidate of an earlier release": {
 			{1, is(CannotApply), n1IsDead, nil},
-			{500, nil, RaftAsked{Position{4, 9}}, do(Answer{Granted})},
+			{500, nil, RaftAsked{Position{4, 9}}, do(Respond{Granted})},
 			{800, nil, Tick{}, asks(1)},
 		},
 		"a node whose log disk hangs never stands": {
 			{1, is(CannotWrite), n1IsDead, nil},
-			{2, nil, Asked{"n3", shorter}, do(Answer{Refused})},
+			{2, nil, Asked{"n3", shorter}, do(Respond{Refused})},
 			{9000, nil, Tick{}, nil},
 		},
 		"a leader gives up the lead if a majority is cut off": {

@@ -39,11 +39,11 @@ type Candidacy struct {
 	Position
 }
 
-// PreVote is a node's answer to a candidate. Nodes send it, so the numbers must stay.
+// PreVote is a node's response to a candidate. Nodes send it, so the numbers must stay.
 type PreVote int
 
 const (
-	// Refused is also the answer of a node that cannot be reached.
+	// Refused is also the response of a node that cannot be reached.
 	Refused PreVote = iota
 	// Granted says that the node would vote for the candidate.
 	Granted
@@ -60,18 +60,18 @@ type (
 	Disconnected struct{ Peer string }
 	// FoundDead says that a Probe has found the leader dead.
 	FoundDead Probe
-	// Asked is a candidate's request for a pre-vote. The first action that Step returns is the Answer.
+	// Asked is a candidate's request for a pre-vote. The first action that Step returns is Respond.
 	Asked struct {
 		From string
 		Candidacy
 	}
 	// RaftAsked is like Asked, but for the pre-votes that the raft library collects in its own elections.
-	// Here the Answer is only a veto: after Granted, raft still decides by its own rules.
+	// Here the response is only a veto: after Granted, raft still decides by its own rules.
 	RaftAsked struct{ Log Position }
-	// Answered is the result of an Ask.
-	Answered struct {
+	// Responded is the result of an Ask.
+	Responded struct {
 		From    string
-		Round   int // copied from the Ask, so that a late answer to an earlier round is ignored
+		Round   int // copied from the Ask, so that a late response to an earlier round is ignored
 		PreVote PreVote
 	}
 	// Pinged is the result of a Ping.
@@ -92,14 +92,14 @@ type (
 		Term   uint64
 		At     time.Time // the leader is not dead if it was heard after this time
 	}
-	// Ask asks a voter for its pre-vote. Answered must follow.
+	// Ask asks a voter for its pre-vote. Responded must follow.
 	Ask struct {
 		To    string
 		Round int // counts this candidate's tries to get a majority (round.go)
 		Candidacy
 	}
-	// Answer answers Asked or RaftAsked.
-	Answer struct{ PreVote PreVote }
+	// Respond responds to Asked or RaftAsked.
+	Respond struct{ PreVote PreVote }
 	// Stand makes raft stand for election, if Term is still its term.
 	Stand struct{ Term uint64 }
 	// Ping pings the leader over the connection for commands. Pinged must follow.
@@ -113,13 +113,13 @@ func (Disconnected) event() {}
 func (FoundDead) event()    {}
 func (Asked) event()        {}
 func (RaftAsked) event()    {}
-func (Answered) event()     {}
+func (Responded) event()    {}
 func (Pinged) event()       {}
 func (Transferred) event()  {}
 
 func (Probe) action()    {}
 func (Ask) action()      {}
-func (Answer) action()   {}
+func (Respond) action()  {}
 func (Stand) action()    {}
 func (Ping) action()     {}
 func (Transfer) action() {}

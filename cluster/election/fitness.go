@@ -49,9 +49,9 @@ type Health struct {
 	Peers []Report
 }
 
-// Report is what another voter said when it last answered a ping.
+// Report is what another voter said when it last responded to a ping.
 type Report struct {
-	Age     time.Duration // of the answer
+	Age     time.Duration // of the response
 	Fitness Fitness
 	Sync    time.Duration // how long a sync of its disk has taken recently
 	CutOff  bool          // its commands do not get through to this node

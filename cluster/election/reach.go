@@ -4,7 +4,7 @@ import "time"
 
 // A follower may hear a leader to which it cannot send commands: the leader dials the connections
 // for heartbeats, and the follower dials the one for commands. So each follower pings the leader over
-// that one (link), and the leader gives up the lead if a majority does not reach it (Election.lead):
+// that one (reach), and the leader gives up the lead if a majority does not reach it (Election.lead):
 //
 //	  0 ms  the proxy in front of n1, the leader, begins to close all connections
 //	100 ms  the pings of n2 and n3 fail from now on
@@ -21,8 +21,8 @@ const (
 	transferPause = time.Second
 )
 
-// link is what a follower knows of its connection for commands.
-type link struct {
+// reach is what a follower knows of its connection for commands.
+type reach struct {
 	leader string    // "" while there is none
 	pingAt time.Time // when the next ping is due
 	sentAt time.Time // of the ping in flight; zero if there is none
@@ -32,44 +32,44 @@ type link struct {
 }
 
 // follow resets l if the leader has changed.
-func (l *link) follow(leader string) {
-	if l.leader != leader {
-		*l = link{leader: leader}
+func (r *reach) follow(leader string) {
+	if r.leader != leader {
+		*r = reach{leader: leader}
 	}
 }
 
-func (l *link) ping(now time.Time) []Action {
-	if !l.sentAt.IsZero() || now.Before(l.pingAt) {
+func (r *reach) ping(now time.Time) []Action {
+	if !r.sentAt.IsZero() || now.Before(r.pingAt) {
 		return nil
 	}
-	l.sentAt, l.pingAt = now, now.Add(pingInterval)
-	return []Action{Ping{l.leader}}
+	r.sentAt, r.pingAt = now, now.Add(pingInterval)
+	return []Action{Ping{r.leader}}
 }
 
 // note takes the result of a ping. One failure proves nothing, however long it took: this process
 // may have been paused.
-func (l *link) note(now time.Time, p Pinged) {
-	if p.Leader != l.leader || l.sentAt.IsZero() {
+func (r *reach) note(now time.Time, p Pinged) {
+	if p.Leader != r.leader || r.sentAt.IsZero() {
 		return
 	}
 	switch {
 	case p.Reached:
-		l.failingSince, l.failingFor = time.Time{}, 0
-	case l.failingSince.IsZero():
-		l.failingSince = l.sentAt
+		r.failingSince, r.failingFor = time.Time{}, 0
+	case r.failingSince.IsZero():
+		r.failingSince = r.sentAt
 	default:
-		l.failingFor = now.Sub(l.failingSince)
+		r.failingFor = now.Sub(r.failingSince)
 	}
-	l.sentAt = time.Time{}
+	r.sentAt = time.Time{}
 }
 
 // CutOffFrom returns the leader that this node hears but does not reach, and for how long. It
 // returns "" until that has lasted longer than a leader may be silent.
 func (e *Election) CutOffFrom() (leader string, since time.Duration) {
-	if e.link.failingFor <= e.heartbeat+pingInterval/2 {
+	if e.reach.failingFor <= e.heartbeat+pingInterval/2 {
 		return "", 0
 	}
-	return e.link.leader, e.link.failingFor
+	return e.reach.leader, e.reach.failingFor
 }
 
 // transfer is what a leader knows of its tries to give up the lead.

@@ -9,7 +9,7 @@ const (
 	// askInterval is how soon a candidate asks again. A voter that refuses may find out a moment
 	// later that the leader is dead.
 	askInterval = 5 * time.Millisecond
-	// stragglerTimeout is how long a candidate with a majority waits for the other answers. One may
+	// stragglerTimeout is how long a candidate with a majority waits for the other responses. One may
 	// come from a better candidate.
 	stragglerTimeout = 10 * time.Millisecond
 	// standTime is how long raft may take to begin an election.
@@ -33,7 +33,7 @@ type round struct {
 type voter struct {
 	id       string
 	askAt    time.Time // it is asked again no earlier
-	inFlight bool      // it was asked, and has not answered yet
+	inFlight bool      // it was asked, and has not responded yet
 }
 
 // campaign begins, continues or ends a round, while the node has no leader.
@@ -88,15 +88,15 @@ func (e *Election) endRound(now time.Time) {
 	}
 }
 
-// count takes a voter's answer.
-func (e *Election) count(now time.Time, a Answered) {
+// count takes a voter's response.
+func (e *Election) count(now time.Time, a Responded) {
 	if e.round == nil || a.Round != e.rounds {
 		return
 	}
 	r := e.round
 	at := slices.IndexFunc(r.missing, func(other voter) bool { return other.id == a.From })
 	switch {
-	case at < 0: // no answer of this voter is missing
+	case at < 0: // no response of this voter is missing
 	case a.PreVote == Better:
 		e.endRound(now)
 	case a.PreVote == Granted:
@@ -106,8 +106,8 @@ func (e *Election) count(now time.Time, a Answered) {
 	}
 }
 
-// won reports whether the round has a majority, and need not wait for other answers. It never waits
-// for the lost leader, which answers only if it was started again.
+// won reports whether the round has a majority, and need not wait for other responses. It never waits
+// for the lost leader, which responds only if it was started again.
 func (r *round) won(now time.Time, lost string) bool {
 	if !isMajority(r.voters-len(r.missing), r.voters) {
 		return false

@@ -10,7 +10,7 @@ import (
 // addresses refuses connections: then the host is up, and nothing listens there.
 //
 // Everything else proves nothing. A timeout or "no route to host" may be the network's fault. An
-// unknown name may be one that has just been deleted, or a name server that does not answer. A
+// unknown name may be one that has just been deleted, or a name server that does not respond. A
 // connection that is reset may come from a process that is just ending.
 func (t *Transport) Dead(ctx context.Context, id string) bool {
 	peer, ok := t.localState().roster.node(id)

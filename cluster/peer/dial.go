@@ -16,7 +16,7 @@ import (
 // dial connects to the node want, and waits to be accepted. If it refuses, the error is a *Refusal.
 // An empty id or incarnation in want matches any.
 //
-// A node that does not answer at its address in the node table is also tried at its address
+// A node that does not respond at its address in the node table is also tried at its address
 // in Config.Peers. All nodes may have moved at once, and then nobody could change the table.
 // This is safe, because a node is known by its id, cluster and incarnation, and not by its
 // address.
@@ -118,7 +118,7 @@ func (t *Transport) introduce(ctx context.Context, c *conn, why purpose, want no
 	if _, err := c.Write(p.append(nil)); err != nil {
 		return fmt.Errorf("say who dials: %w", err)
 	}
-	reply, err := readAnswer(c)
+	reply, err := readResponse(c)
 	if err != nil {
 		return fmt.Errorf("wait to be accepted: %w", err)
 	}
@@ -134,7 +134,7 @@ func (t *Transport) introduce(ctx context.Context, c *conn, why purpose, want no
 	otherID := want.ID != "" && reply.ID != want.ID
 	otherDirectory := want.Incarnation != tag{} && reply.Incarnation != want.Incarnation
 	if otherID || otherDirectory {
-		return fmt.Errorf("%s answers at %s, with another id or data directory than expected", reply.ID, want.Addr)
+		return fmt.Errorf("%s responds at %s, with another id or data directory than expected", reply.ID, want.Addr)
 	}
 	if err := t.checkCertificate(c.Conn, reply.ID); err != nil {
 		return fmt.Errorf("the connection does not prove that it leads to %s: %w", reply.ID, err)
@@ -148,7 +148,7 @@ func (t *Transport) introduce(ctx context.Context, c *conn, why purpose, want no
 	return nil
 }
 
-func (a answer) refusal() *Refusal {
+func (a response) refusal() *Refusal {
 	return &Refusal{Code: a.Code, Reason: a.Reason, By: a.ID}
 }
 

@@ -47,11 +47,11 @@ func (t *Transport) Outside() bool {
 	return t.outside && !t.local.roster.formed()
 }
 
-// meeting is what one peer of the list answered when a formRound asked who it is.
+// meeting is what one peer of the list said when a formRound asked who it is.
 type meeting struct {
 	peer  Peer
 	hello hello
-	err   error // why the answer is missing, or is of no use
+	err   error // why the response is missing, or is of no use
 }
 
 // refusal returns m's error if an operator must act on it. It returns nil if waiting may help.
@@ -76,11 +76,11 @@ func (t *Transport) formRounds(ctx context.Context, bootstrap bool) error {
 }
 
 // formRound tries once to form a cluster. It asks every other node of the list who it is. Suppose
-// n1 gets an answer from both n2 and n3. Then it knows id, address and incarnation of all three.
+// n1 gets a response from both n2 and n3. Then it knows id, address and incarnation of all three.
 // (An incarnation is a random number that identifies a data directory.) These are the roster of the
 // new cluster, and their hash is its id. n2 and n3 compute the same, so no election is needed.
 //
-// Only answers of the same round count, because n2 may have lost its disk since an earlier one.
+// Only responses of the same round count, because n2 may have lost its disk since an earlier one.
 // bootstrap is true if the operator has called Bootstrap. A node with Config.AwaitBootstrap forms
 // a new cluster only then.
 func (t *Transport) formRound(ctx context.Context, bootstrap bool) error {
@@ -146,16 +146,16 @@ func (t *Transport) meetAll(ctx context.Context, self local) []meeting {
 type conclusion struct {
 	roster    roster
 	isNew     bool      // no peer has formed it yet
-	obstacles []meeting // peers that have not answered, or are in conflict with this node
+	obstacles []meeting // peers that have not responded, or are in conflict with this node
 }
 
-// conclude decides by the answers of one round which cluster this node belongs to:
+// conclude decides by the responses of one round which cluster this node belongs to:
 //
-//	answers                                     cluster
+//	responses                                     cluster
 //	one conflicts with this node or another     none: the list could end up in two clusters
-//	a peer has formed a cluster with this node  that one, even if others have not answered
-//	a peer has not answered                     none
-//	all have answered, and none has a cluster   a new one
+//	a peer has formed a cluster with this node  that one, even if others have not responded
+//	a peer has not responded                     none
+//	all have responded, and none has a cluster   a new one
 func conclude(self local, meetings []meeting) conclusion {
 	nodes := []node{{ID: self.id, Addr: self.addr, Incarnation: self.incarnation}}
 	var existing roster

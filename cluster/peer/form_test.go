@@ -261,7 +261,7 @@ func TestAHeldListFormsAClusterOnceOneNodeIsToldTo(t *testing.T) {
 	wantError(t, s.nodes["n2"].t.WhyNotFormed(), "onced node bootstrap")
 	wantError(t, s.nodes["n2"].t.WhyNotFormed(), `added later may still have the keys: see "A majority of the disks is lost"`)
 	n1 := s.nodes["n1"]
-	for range 2 { // the first answer may have been lost
+	for range 2 { // the first response may have been lost
 		if err := n1.t.Bootstrap(n1.ctx()); err != nil {
 			t.Fatal(err)
 		}

@@ -43,7 +43,7 @@ func (t *Transport) askHello(ctx context.Context, want node) (hello, error) {
 	return parseHello(data)
 }
 
-// describeSelf returns this node's answer to a hello.
+// describeSelf returns this node's response to a hello.
 //
 // A node that was started with --join is Joining until it is admitted. A node that waits for
 // `onced node bootstrap` can either be added to a cluster or form one. It says Joining to an asker with a
@@ -58,7 +58,7 @@ func (t *Transport) describeSelf(askerHasCluster bool) hello {
 }
 
 // CheckPeers asks every other node whether it has stored the same cluster as this
-// node. The error says which have not, or do not answer. If a peer answers that this node
+// node. The error says which have not, or do not respond. If a peer responds that this node
 // was removed, Config.OnRemoved is called.
 func (t *Transport) CheckPeers(ctx context.Context) error {
 	self := t.localState()
@@ -72,16 +72,16 @@ func (t *Transport) CheckPeers(ctx context.Context) error {
 // error means yes.
 func (t *Transport) askOthers(ctx context.Context, self local) []error {
 	others := slices.DeleteFunc(slices.Clone(self.roster.Nodes), func(peer node) bool { return peer.ID == self.id })
-	answers := make([]error, len(others))
+	responses := make([]error, len(others))
 	var asking sync.WaitGroup
 	for i, peer := range others {
-		asking.Go(func() { answers[i] = t.checkFormed(ctx, peer) })
+		asking.Go(func() { responses[i] = t.checkFormed(ctx, peer) })
 	}
 	asking.Wait()
-	return answers
+	return responses
 }
 
-// checkFormed returns nil if peer answers that it has stored the same cluster as this node.
+// checkFormed returns nil if peer responds that it has stored the same cluster as this node.
 func (t *Transport) checkFormed(ctx context.Context, peer node) error {
 	h, err := t.askHello(ctx, peer)
 	if err != nil {
@@ -116,29 +116,29 @@ func (t *Transport) RegisteredAddr() string {
 }
 
 // CheckPlace returns an error if this node's data directory is in the wrong place: at the
-// addresses of most peers, nodes answer that they belong to another cluster. Waiting does not
-// help then. It returns nil once a node of the same cluster answers, or when ctx ends.
+// addresses of most peers, nodes respond that they belong to another cluster. Waiting does not
+// help then. It returns nil once a node of the same cluster responds, or when ctx ends.
 func (t *Transport) CheckPlace(ctx context.Context) error {
 	for {
 		self := t.localState()
 		if len(self.roster.Nodes) < 2 {
 			return nil
 		}
-		answers := t.askOthers(ctx, self)
-		if ctx.Err() != nil || slices.Contains(answers, nil) {
+		responses := t.askOthers(ctx, self)
+		if ctx.Err() != nil || slices.Contains(responses, nil) {
 			return nil
 		}
-		if err := misplaced(self, answers); err != nil {
+		if err := misplaced(self, responses); err != nil {
 			return err
 		}
 		sleep(ctx, t.cfg.pause())
 	}
 }
 
-// misplaced returns the error of CheckPlace, given the answers of the other nodes.
-func misplaced(self local, answers []error) error {
+// misplaced returns the error of CheckPlace, given the responses of the other nodes.
+func misplaced(self local, responses []error) error {
 	elsewhere, reason := 0, ""
-	for _, err := range answers {
+	for _, err := range responses {
 		if r, ok := errors.AsType[*Refusal](err); ok && r.Code == CodeOtherCluster {
 			elsewhere, reason = elsewhere+1, r.Reason
 		}

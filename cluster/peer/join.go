@@ -58,9 +58,9 @@ func (t *Transport) Admit(ctx context.Context, addr string, clusterID []byte, no
 	if err := writeMessage(c, r); err != nil {
 		return err
 	}
-	a, err := readAnswer(c)
+	a, err := readResponse(c)
 	if err != nil {
-		return fmt.Errorf("wait for the answer: %w", err)
+		return fmt.Errorf("wait for the response: %w", err)
 	}
 	if a.Code != accepted {
 		return a.refusal()
@@ -68,7 +68,7 @@ func (t *Transport) Admit(ctx context.Context, addr string, clusterID []byte, no
 	return nil
 }
 
-// receiveAdmission reads the node table that the dialer sends, stores it if it is accepted, and answers.
+// receiveAdmission reads the node table that the dialer sends, stores it if it is accepted, and responds.
 func (t *Transport) receiveAdmission(c *conn, dialer preface) {
 	data, err := readMessage(c)
 	if err != nil {

@@ -43,7 +43,7 @@ func TestWaitingNodeIsAskedAndAdmitted(t *testing.T) {
 	cluster, _ := n1.t.Roster()
 	nodes := s.tableWith(n4)
 	n1.t.SetNodes(cluster, nodes, 7)
-	for range 2 { // the first answer may have been lost
+	for range 2 { // the first response may have been lost
 		if err := n1.t.Admit(n1.ctx(), n4.addr, cluster, nodes); err != nil {
 			t.Fatal(err)
 		}

@@ -142,7 +142,7 @@ func judge(self local, dialer preface) verdict {
 	case dialer.WantID != "" && dialer.WantID != self.id:
 		return refuse(CodeWrongNode, "this is %s, not %s: correct the address of %[2]s", self.id, dialer.WantID)
 	case dialer.ID == self.id && !asksItself:
-		return refuse(CodeSameID, "the node that answers at %s is %s itself: two nodes were started with one id, or one address was given to two", self.addr, self.id)
+		return refuse(CodeSameID, "the node that responds at %s is %s itself: two nodes were started with one id, or one address was given to two", self.addr, self.id)
 	// The clusters are compared before the data directories. Nodes of two clusters never know each
 	// other's directories, and this is no reason to remove one of them.
 	case dialer.Cluster != tag{} && self.roster.formed() && dialer.Cluster != self.roster.Cluster:
@@ -201,7 +201,7 @@ func judgeDialer(self local, dialer preface) verdict {
 	return refuse(CodeUnknownNode, "this cluster does not know %s: start it with --join %s, and add it with `onced node add %[1]s <its address>`"+SeeAddingANode, dialer.ID, self.addr)
 }
 
-// judgeHello decides whether this node answers a hello: the question who is at this address.
+// judgeHello decides whether this node responds to a hello, which asks who is at this address.
 func judgeHello(self local, dialer preface) verdict {
 	switch {
 	case self.roster.formed():
@@ -229,7 +229,7 @@ func judgeAdmitter(self local, dialer preface) verdict {
 }
 
 // judgeAdmission decides whether this node joins the cluster whose roster is table. If it has
-// joined that cluster before, it accepts again, because the first answer may have been lost.
+// joined that cluster before, it accepts again, because the first response may have been lost.
 func judgeAdmission(self local, dialer preface, table roster) verdict {
 	if self.roster.formed() {
 		if self.joined && table.Cluster == self.roster.Cluster {

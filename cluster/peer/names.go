@@ -10,7 +10,7 @@ import (
 
 // A node caches the IP addresses of its peers' host names. An election must not depend on a name
 // server, which may have been lost with the leader's host. An outdated address does no harm, because
-// each connection begins by checking who answers.
+// each connection begins by checking who responds.
 const (
 	// lookupWait is how long a dial waits for the name server before it uses the last address.
 	lookupWait = 10 * time.Millisecond

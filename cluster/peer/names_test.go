@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-func TestAPeerIsReachedAndFoundDeadWhileNoNameServerAnswers(t *testing.T) {
+func TestAPeerIsReachedAndFoundDeadWhileNoNameServerResponds(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)

@@ -80,7 +80,7 @@ type roster struct {
 const (
 	maxNodes = 64
 	maxID    = 64  // bytes
-	maxAddr  = 262 // a DNS name, a colon and a port, with room for brackets
+	maxAddr  = 262 // a DNS name, a colon and a port, and brackets
 )
 
 func (r roster) formed() bool { return r.Cluster != tag{} }

@@ -32,16 +32,16 @@ func TestMisplacedIsWhomMostOfItsRosterDisowns(t *testing.T) {
 	other := &Refusal{Code: CodeOtherCluster, Reason: "of another cluster"}
 	down := errors.New("connection refused")
 	for _, tt := range []struct {
-		name    string
-		answers []error
-		want    bool
+		name      string
+		responses []error
+		want      bool
 	}{
 		{"both others of another cluster", []error{other, other}, true},
 		{"one of another, one down", []error{other, down}, false},
 		{"one that knows it by another directory", []error{other, &Refusal{Code: CodeReplaced}}, false},
 		{"both down", []error{down, down}, false},
 	} {
-		if err := misplaced(formedLocal(), tt.answers); (err != nil) != tt.want {
+		if err := misplaced(formedLocal(), tt.responses); (err != nil) != tt.want {
 			t.Errorf("%s: %v", tt.name, err)
 		}
 	}

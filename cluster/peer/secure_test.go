@@ -98,6 +98,6 @@ func TestAClusterMigratesNodeByNode(t *testing.T) {
 	_, err = all[1].t.Hello(all[1].ctx(), all[0].addr)
 	wantError(t, err, "--tls")
 	if errors.As(err, new(*Refusal)) {
-		t.Error("a node that cannot answer refuses")
+		t.Error("a node that cannot respond refuses")
 	}
 }

@@ -20,7 +20,7 @@ import (
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
 
-// echo answers each line on c with the sender's id and the line.
+// echo responds to each line on c with the sender's id and the line.
 func echo(_ context.Context, c net.Conn, from string) {
 	lines := bufio.NewScanner(c)
 	for lines.Scan() {
@@ -56,8 +56,8 @@ func wantRefusal(t *testing.T, err error, want Code, by string) {
 	}
 }
 
-// connect dials n by hand, sends p, and returns the answer.
-func (n *machine) connect(p preface) (net.Conn, answer) {
+// connect dials n by hand, sends p, and returns the response.
+func (n *machine) connect(p preface) (net.Conn, response) {
 	t := n.s.t
 	t.Helper()
 	c, err := net.Dial("tcp", n.addr)
@@ -69,7 +69,7 @@ func (n *machine) connect(p preface) (net.Conn, answer) {
 	if _, err := c.Write(p.append(nil)); err != nil {
 		t.Fatal(err)
 	}
-	a, err := readAnswer(c)
+	a, err := readResponse(c)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -133,7 +133,7 @@ func TestRaftDialsByIDAndAddressAndAccepts(t *testing.T) {
 	wantRefusal(t, err, CodeNotReady, "n2")
 }
 
-func TestNodeWithoutItsDataNeitherDialsNorAnswersForRaft(t *testing.T) {
+func TestNodeWithoutItsDataNeitherDialsNorRespondsForRaft(t *testing.T) {
 	s := formedSite(t)
 	n1, n2 := s.nodes["n1"], s.nodes["n2"]
 	n1.t.RaftLayer()
@@ -151,7 +151,7 @@ func TestNodeWithoutItsDataNeitherDialsNorAnswersForRaft(t *testing.T) {
 		WantID: "n1", WantIncarnation: tag(n1.dir.Incarnation()),
 	})
 	if a.Code != CodeReplaced {
-		t.Errorf("answer %+v", a)
+		t.Errorf("response %+v", a)
 	}
 }
 
@@ -218,7 +218,7 @@ func TestRefusalIsLoggedOnceForEachPeerAndReason(t *testing.T) {
 		for _, id := range []string{"n2", "n3", "x1", "x2"} {
 			_, a := n1.connect(preface{Purpose: forRaft, ID: id, Incarnation: wiped, Cluster: tag(cluster), WantID: "n1", WantIncarnation: tag(n1.dir.Incarnation())})
 			if a.Code == accepted || a.ID != "n1" || string(a.Incarnation.bytes()) != string(n1.dir.Incarnation()) {
-				t.Errorf("answer %+v", a)
+				t.Errorf("response %+v", a)
 			}
 		}
 	}
@@ -259,8 +259,8 @@ func TestOtherVersionIsToldSo(t *testing.T) {
 	if _, err := c.Write(b); err != nil {
 		t.Fatal(err)
 	}
-	if a, err := readAnswer(c); err != nil || a.Code != CodeVersion || a.Reason == "" {
-		t.Errorf("answer %+v, %v", a, err)
+	if a, err := readResponse(c); err != nil || a.Code != CodeVersion || a.Reason == "" {
+		t.Errorf("response %+v, %v", a, err)
 	}
 }
 
@@ -276,7 +276,7 @@ func TestUnprovenConnectionsAreBounded(t *testing.T) {
 	n1.t.SetNodes(cluster, append(nodes, &fsm.Node{Id: "n2", RaftAddr: n2.addr, Incarnation: inc2.bytes()}), 1)
 	node, a := n1.connect(preface{Purpose: forCommands, ID: "n2", Incarnation: inc2, Cluster: tag(cluster), WantID: "n1", WantIncarnation: tag(n1.dir.Incarnation())})
 	if a.Code != accepted {
-		t.Fatalf("answer %+v", a)
+		t.Fatalf("response %+v", a)
 	}
 	var silent []net.Conn
 	for range 3 {
@@ -375,7 +375,7 @@ func TestDialEndsWithItsContext(t *testing.T) {
 		_, err := n1.t.Hello(ctx, l.Addr().String())
 		ended <- err
 	}()
-	c, err := l.Accept() // which never answers
+	c, err := l.Accept() // which never responds
 	if err != nil {
 		t.Fatal(err)
 	}

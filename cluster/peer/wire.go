@@ -11,7 +11,7 @@ import (
 )
 
 // A connection between two nodes begins with a frame from each side: the dialer's preface, and the
-// acceptor's answer. Integers are big endian. A byte with the length precedes each id. An incarnation
+// acceptor's response. Integers are big endian. A byte with the length precedes each id. An incarnation
 // is a random number that identifies a node's data directory.
 //
 //	dialer:   "onced" version length16 | purpose id incarnation[16] cluster[16] index64 want-id want-incarnation[16]
@@ -21,7 +21,7 @@ import (
 //
 //   - hello: the acceptor sends a message that says who it is, and closes the connection.
 //   - admit: the dialer sends the cluster's node table (roster) as a message, and gets a second
-//     answer.
+//     response.
 //   - raft, commands: the connection belongs to raft, or carries commands.
 //
 // A message is length32 and JSON.
@@ -29,7 +29,7 @@ const (
 	magic           = "onced"
 	protocolVersion = 1
 
-	maxFrame   = 2 << 10  // preface or answer
+	maxFrame   = 2 << 10  // preface or response
 	maxReason  = 1 << 10  // text of a refusal
 	maxMessage = 64 << 10 // hello or admission
 )
@@ -58,12 +58,12 @@ type preface struct {
 	Incarnation     tag
 	Cluster         tag    // zero: the dialer belongs to none yet
 	Index           uint64 // log index of the dialer's roster, which says how new it is
-	WantID          string // empty: whoever answers
+	WantID          string // empty: whoever responds
 	WantIncarnation tag    // zero: any
 }
 
-// answer is the acceptor's reply to a preface or an admission.
-type answer struct {
+// response is the acceptor's reply to a preface or an admission.
+type response struct {
 	Code        Code
 	ID          string
 	Incarnation tag
@@ -111,7 +111,7 @@ func readPreface(r io.Reader) (p preface, err error) {
 	return p, nil
 }
 
-func (a answer) append(b []byte) []byte {
+func (a response) append(b []byte) []byte {
 	body := appendString([]byte{byte(a.Code)}, a.ID)
 	body = append(body, a.Incarnation[:]...)
 	body = append(body, oneLine(a.Reason)...)
@@ -130,10 +130,10 @@ func oneLine(reason string) string {
 	return reason[:min(len(reason), maxReason)]
 }
 
-func readAnswer(r io.Reader) (a answer, err error) {
+func readResponse(r io.Reader) (a response, err error) {
 	b, err := readFrame(r)
 	if err != nil {
-		return answer{}, err
+		return response{}, err
 	}
 	c := cursor{rest: b}
 	a.Code = Code(c.byte())
@@ -142,11 +142,11 @@ func readAnswer(r io.Reader) (a answer, err error) {
 	a.Reason = string(c.rest)
 	switch {
 	case c.short || len(a.Reason) > maxReason:
-		return answer{}, errors.New("answer has the wrong length")
+		return response{}, errors.New("response has the wrong length")
 	case !ValidID(a.ID) || a.Incarnation == tag{}:
-		return answer{}, errors.New("answer does not say who answers")
+		return response{}, errors.New("response does not say who sent it")
 	case a.Reason != oneLine(a.Reason): // it will be logged, and the acceptor must not control the log
-		return answer{}, errors.New("answer has a reason that is not text")
+		return response{}, errors.New("response has a reason that is not text")
 	}
 	return a, nil
 }
@@ -222,7 +222,7 @@ func parseHello(data []byte) (h hello, err error) {
 		return hello{}, err
 	}
 	if !ValidID(h.NodeID) || h.Incarnation == (tag{}) {
-		return hello{}, errors.New("hello does not say who answers")
+		return hello{}, errors.New("hello does not say who sent it")
 	}
 	if !validSeed(h.Seed) {
 		return hello{}, errors.New("hello has a seed that is no SHA-256")

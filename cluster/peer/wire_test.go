@@ -20,10 +20,10 @@ const (
 	goldenPreface = "6f6e636564" + "01" + "003f" + "02" + "026e32" +
 		"a10000000000000000000000000000a2" + "c10000000000000000000000000000c2" + "0000000000000102" +
 		"026e31" + "b10000000000000000000000000000b2"
-	goldenAnswer = "6f6e636564" + "01" + "0017" + "04" + "026e31" + "b10000000000000000000000000000b2" + "776879"
+	goldenResponse = "6f6e636564" + "01" + "0017" + "04" + "026e31" + "b10000000000000000000000000000b2" + "776879"
 )
 
-func TestPrefaceAndAnswerKeepTheirEncoding(t *testing.T) {
+func TestPrefaceAndResponseKeepTheirEncoding(t *testing.T) {
 	p := examplePreface()
 	if got := hex.EncodeToString(p.append(nil)); got != goldenPreface {
 		t.Errorf("preface v1 changed:\n got %s\nwant %s\nother releases could no longer be talked to; add a version instead", got, goldenPreface)
@@ -31,11 +31,11 @@ func TestPrefaceAndAnswerKeepTheirEncoding(t *testing.T) {
 	if got, err := readPreface(bytes.NewReader(p.append(nil))); err != nil || got != p {
 		t.Errorf("read %+v, %v", got, err)
 	}
-	a := answer{Code: CodeReplaced, ID: "n1", Incarnation: tag{0xb1, 15: 0xb2}, Reason: "why"}
-	if got := hex.EncodeToString(a.append(nil)); got != goldenAnswer {
-		t.Errorf("answer v1 changed:\n got %s\nwant %s\nother releases could no longer be talked to; add a version instead", got, goldenAnswer)
+	a := response{Code: CodeReplaced, ID: "n1", Incarnation: tag{0xb1, 15: 0xb2}, Reason: "why"}
+	if got := hex.EncodeToString(a.append(nil)); got != goldenResponse {
+		t.Errorf("response v1 changed:\n got %s\nwant %s\nother releases could no longer be talked to; add a version instead", got, goldenResponse)
 	}
-	if got, err := readAnswer(bytes.NewReader(a.append(nil))); err != nil || got != a {
+	if got, err := readResponse(bytes.NewReader(a.append(nil))); err != nil || got != a {
 		t.Errorf("read %+v, %v", got, err)
 	}
 }
@@ -80,13 +80,13 @@ func TestPrefaceThatIsNoneIsRefused(t *testing.T) {
 }
 
 func TestRefusalIsOneLineOfBoundedText(t *testing.T) {
-	a := answer{Code: CodeUnproven, ID: "n1", Incarnation: inc1, Reason: "a\nb\x1b[2J" + strings.Repeat("é", 2*maxReason)}
-	got, err := readAnswer(bytes.NewReader(a.append(nil)))
+	a := response{Code: CodeUnproven, ID: "n1", Incarnation: inc1, Reason: "a\nb\x1b[2J" + strings.Repeat("é", 2*maxReason)}
+	got, err := readResponse(bytes.NewReader(a.append(nil)))
 	if err != nil || len(got.Reason) != maxReason || !strings.HasPrefix(got.Reason, "a?b?[2J??") {
 		t.Errorf("read a reason of %d bytes, %.20q, %v", len(got.Reason), got.Reason, err)
 	}
-	forged := bytes.Replace(answer{Code: CodeUnproven, ID: "n1", Incarnation: inc1, Reason: "a-b"}.append(nil), []byte("a-b"), []byte("a\nb"), 1)
-	_, err = readAnswer(bytes.NewReader(forged))
+	forged := bytes.Replace(response{Code: CodeUnproven, ID: "n1", Incarnation: inc1, Reason: "a-b"}.append(nil), []byte("a-b"), []byte("a\nb"), 1)
+	_, err = readResponse(bytes.NewReader(forged))
 	wantError(t, err, "not text")
 }
 
@@ -132,11 +132,11 @@ func FuzzPreface(f *testing.F) {
 	})
 }
 
-func FuzzAnswer(f *testing.F) {
-	good, _ := hex.DecodeString(goldenAnswer)
+func FuzzResponse(f *testing.F) {
+	good, _ := hex.DecodeString(goldenResponse)
 	f.Add(good)
 	f.Fuzz(func(t *testing.T, b []byte) {
-		a, err := readAnswer(bytes.NewReader(b))
+		a, err := readResponse(bytes.NewReader(b))
 		if err == nil && !bytes.HasPrefix(b, a.append(nil)) {
 			t.Errorf("%+v is encoded in two ways", a)
 		}

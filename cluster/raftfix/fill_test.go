@@ -48,7 +48,7 @@ func (c *reactingCarrier) AppendEntries(_ raft.ServerID, _ raft.ServerAddress, _
 	case staysSilent:
 		return io.ErrUnexpectedEOF
 	case storesSlowly:
-		time.Sleep(answerTimeout * 3 / 5)
+		time.Sleep(responseTimeout * 3 / 5)
 	}
 	resp.Success = c.reaction != rejects
 	return nil

@@ -92,7 +92,7 @@ func newFollower(t *testing.T) *follower {
 	cfg.TrailingLogs = 1
 	snapshots := raft.NewInmemSnapshotStore()
 	_, own := raft.NewInmemTransport(followerAddr)
-	_, leader := raft.NewInmemTransportWithTimeout(leaderAddr, time.Minute) // by default, a slow answer looks like a refusal
+	_, leader := raft.NewInmemTransportWithTimeout(leaderAddr, time.Minute) // by default, a slow response looks like a refusal
 	leader.Connect(followerAddr, own)
 	own.Connect(leaderAddr, leader)
 	f := &follower{t: t, logs: openLog(t), state: &containing{}, leader: leader, diverged: make(chan error, 1)}
@@ -188,12 +188,12 @@ func (f *follower) sendCommitted(term uint64, all []*raft.Log, committed uint64)
 // sendAfter does that for entries which follow the entry at index, of that term.
 func (f *follower) sendAfter(index, of, term uint64, all []*raft.Log, committed uint64) bool {
 	f.t.Helper()
-	var answer raft.AppendEntriesResponse
+	var response raft.AppendEntriesResponse
 	err := f.leader.AppendEntries("follower", followerAddr, &raft.AppendEntriesRequest{
 		ProtocolVersion: 3, ID: []byte("leader"), Addr: []byte(leaderAddr),
 		Term: term, PrevLogEntry: index, PrevLogTerm: of, Entries: all, LeaderCommitIndex: committed,
-	}, &answer)
-	return err == nil && answer.Success
+	}, &response)
+	return err == nil && response.Success
 }
 
 // install sends a snapshot, and reports whether it was taken.
@@ -201,13 +201,13 @@ func (f *follower) install(index, term uint64) bool {
 	f.t.Helper()
 	content := fmt.Sprintln(index, term)
 	configuration := f.raft.GetConfiguration().Configuration()
-	var answer raft.InstallSnapshotResponse
+	var response raft.InstallSnapshotResponse
 	err := f.leader.InstallSnapshot("follower", followerAddr, &raft.InstallSnapshotRequest{
 		ProtocolVersion: 3, ID: []byte("leader"), Addr: []byte(leaderAddr),
 		SnapshotVersion: 1, Term: term, LastLogIndex: index, LastLogTerm: term,
 		Configuration: raft.EncodeConfiguration(configuration), ConfigurationIndex: 1, Size: int64(len(content)),
-	}, &answer, strings.NewReader(content))
-	return err == nil && answer.Success
+	}, &response, strings.NewReader(content))
+	return err == nil && response.Success
 }
 
 // ends checks that the log ends with an entry, and that raft knows it.
@@ -242,11 +242,11 @@ func (f *follower) votesForThird() {
 	f.t.Helper()
 	third := raft.RPCHeader{ProtocolVersion: 3, ID: []byte("third"), Addr: []byte("third:1")}
 	eventually.True(f.t, "it to vote", func() bool {
-		var answer raft.RequestPreVoteResponse
+		var response raft.RequestPreVoteResponse
 		err := f.leader.RequestPreVote("follower", followerAddr, &raft.RequestPreVoteRequest{
 			RPCHeader: third, Term: f.raft.CurrentTerm() + 1, LastLogIndex: 30, LastLogTerm: 3,
-		}, &answer)
-		return err == nil && answer.Granted
+		}, &response)
+		return err == nil && response.Granted
 	})
 }
 

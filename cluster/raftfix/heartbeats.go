@@ -8,17 +8,17 @@ import (
 )
 
 // Raft stores entries on its main loop, and heartbeats wait for that loop, because their fast path
-// is off (SetHeartbeatHandler). A leader steps down after 300 ms without an answer from a majority.
+// is off (SetHeartbeatHandler). A leader steps down after 300 ms without a response from a majority.
 // So if a disk takes 350 ms to sync, every entry would cost an election. Instead the filter, through
-// which all messages of peers reach raft, answers heartbeats while raft stores entries:
+// which all messages of peers reach raft, responds to heartbeats while raft stores entries:
 //
 //	  0 ms  raft begins to store entry 7 of n1, the leader of term 5
 //	 60 ms  a heartbeat of n1 in term 5 arrives, and raft does not take it
-//	 70 ms  the filter answers it, as raft would have
-//	350 ms  raft has stored entry 7, and answers that
+//	 70 ms  the filter responds to it, as raft would have
+//	350 ms  raft has stored entry 7, and responds to that
 //
 // It does so only for the leader and term that raft already has. Such a heartbeat changes nothing
-// in raft but the time of the last contact, and its answer vouches for no entry.
+// in raft but the time of the last contact, and its response vouches for no entry.
 const (
 	// busyInterval is how often the filter looks for heartbeats while raft takes no message.
 	busyInterval = 10 * time.Millisecond
@@ -28,7 +28,7 @@ const (
 	maxStoring = 8 * time.Second
 )
 
-// offer waits until raft takes rpc, and answers heartbeats meanwhile. rpc may be one of them. It
+// offer waits until raft takes rpc, and responds to heartbeats meanwhile. rpc may be one of them. It
 // returns false if the filter closes first.
 func (f *filter) offer(rpc raft.RPC) bool {
 	select {
@@ -45,33 +45,33 @@ func (f *filter) offer(rpc raft.RPC) bool {
 		case f.passed <- rpc:
 			return true
 		case <-busy.C:
-			if f.answerHeartbeat(rpc) {
+			if f.respondToHeartbeat(rpc) {
 				return true
 			}
-			f.answerWaitingHeartbeats()
+			f.respondToWaitingHeartbeats()
 		case <-f.closed:
 			return false
 		}
 	}
 }
 
-// answerWaitingHeartbeats answers the heartbeats that wait behind another message, such as the
+// respondToWaitingHeartbeats responds to the heartbeats that wait behind another message, such as the
 // request of a candidate. The other messages keep their order in f.waiting.
-func (f *filter) answerWaitingHeartbeats() {
+func (f *filter) respondToWaitingHeartbeats() {
 	for f.storing() {
 		select {
 		case rpc := <-f.from:
 			f.waiting = append(f.waiting, rpc)
 		default:
-			f.waiting = slices.DeleteFunc(f.waiting, f.answerHeartbeat)
+			f.waiting = slices.DeleteFunc(f.waiting, f.respondToHeartbeat)
 			return
 		}
 	}
 }
 
-// answerHeartbeat answers rpc if it is a heartbeat of the leader whose entries raft is storing, and
+// respondToHeartbeat responds to rpc if it is a heartbeat of the leader whose entries raft is storing, and
 // reports whether it did.
-func (f *filter) answerHeartbeat(rpc raft.RPC) bool {
+func (f *filter) respondToHeartbeat(rpc raft.RPC) bool {
 	sent, ok := rpc.Command.(*raft.AppendEntriesRequest)
 	if !ok || !isHeartbeat(sent) || !f.storing() {
 		return false
@@ -83,7 +83,7 @@ func (f *filter) answerHeartbeat(rpc raft.RPC) bool {
 	if _, leader := r.LeaderWithID(); leader == "" || string(leader) != string(sent.ID) || r.CurrentTerm() != sent.Term {
 		return false
 	}
-	f.answeredAt.Store(new(time.Now()))
+	f.respondedAt.Store(new(time.Now()))
 	rpc.Respond(&raft.AppendEntriesResponse{RPCHeader: fromNobody, Term: sent.Term, LastLog: r.LastIndex(), Success: true}, nil)
 	return true
 }
@@ -97,7 +97,7 @@ func (f *filter) storing() bool {
 // Heard returns when this node last heard a leader, or voted. Raft must run.
 func (t *Transport) Heard() time.Time {
 	heard := t.node.Raft().LastContact()
-	if at := t.filter.answeredAt.Load(); at != nil && at.After(heard) {
+	if at := t.filter.respondedAt.Load(); at != nil && at.After(heard) {
 		return *at
 	}
 	return heard

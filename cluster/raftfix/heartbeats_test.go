@@ -9,7 +9,7 @@ import (
 )
 
 // Nothing reads from the filter here, as if raft waited for its disk.
-func TestHeartbeatsOfTheLeaderAreAnsweredWhileRaftStoresEntries(t *testing.T) {
+func TestHeartbeatsOfTheLeaderGetResponsesWhileRaftStoresEntries(t *testing.T) {
 	f := newFollower(t)
 	if !f.send(entries(t, 5, "a")) { // it follows "leader" in term 5
 		t.Fatal("the entry is refused")
@@ -20,9 +20,9 @@ func TestHeartbeatsOfTheLeaderAreAnsweredWhileRaftStoresEntries(t *testing.T) {
 	commit := heartbeat("leader", 5)
 	commit.PrevLogEntry, commit.PrevLogTerm, commit.LeaderCommitIndex = 2, 5, 2
 	for name, c := range map[string]struct {
-		storing  time.Duration
-		messages []*raft.AppendEntriesRequest
-		answered bool // the last of them
+		storing   time.Duration
+		messages  []*raft.AppendEntriesRequest
+		responded bool // the last of them
 	}{
 		"of the leader":          {time.Second, []*raft.AppendEntriesRequest{heartbeat("leader", 5)}, true},
 		"after another message":  {time.Second, []*raft.AppendEntriesRequest{commit, heartbeat("other", 6), heartbeat("leader", 5)}, true},
@@ -38,20 +38,20 @@ func TestHeartbeatsOfTheLeaderAreAnsweredWhileRaftStoresEntries(t *testing.T) {
 			close(durable)
 			in := newFilter(peers, Node{Log: hangingLog{stalled: c.storing, disk: durable}, Terms: newTerms(notRunning), LastIncluded: nothing, Raft: func() *raft.Raft { return f.raft }})
 			defer in.close()
-			answers := make(chan raft.RPCResponse, len(c.messages))
+			responses := make(chan raft.RPCResponse, len(c.messages))
 			for _, m := range c.messages {
-				peers <- raft.RPC{Command: m, RespChan: answers}
+				peers <- raft.RPC{Command: m, RespChan: responses}
 			}
 			time.Sleep(2 * busyInterval)
-			if c.answered {
+			if c.responded {
 				c.messages = c.messages[:len(c.messages)-1]
-				if len(answers) != 1 || !(<-answers).Response.(*raft.AppendEntriesResponse).Success {
-					t.Errorf("%s: it is not the only one that is answered, with success", name)
+				if len(responses) != 1 || !(<-responses).Response.(*raft.AppendEntriesResponse).Success {
+					t.Errorf("%s: it is not the only one that gets a response, with success", name)
 				}
 			}
 			for _, m := range c.messages { // raft gets the others, in their order
-				if got := (<-in.passed).Command.(*raft.AppendEntriesRequest); got.Term != m.Term || len(answers) > 0 {
-					t.Errorf("%s: raft gets %+v, want %+v; %d more are answered", name, got, m, len(answers))
+				if got := (<-in.passed).Command.(*raft.AppendEntriesRequest); got.Term != m.Term || len(responses) > 0 {
+					t.Errorf("%s: raft gets %+v, want %+v; %d more got a response", name, got, m, len(responses))
 				}
 			}
 		})

@@ -11,7 +11,7 @@ import (
 // Configure sets those of raft's settings that have a pitfall, or that this package relies on.
 func Configure(c *raft.Config) {
 	c.MaxAppendEntries = maxBatch // the filter counts raft's batches by this size: see maxStep
-	c.BatchApplyCh = false        // with it, futures may never be answered at shutdown (hashicorp/raft#498)
+	c.BatchApplyCh = false        // with it, futures may never complete at shutdown (hashicorp/raft#498)
 	c.ShutdownOnRemove = false    // a removed node must stay up to say so
 	c.NoLegacyTelemetry = true    // the legacy metrics have another name for each peer
 }

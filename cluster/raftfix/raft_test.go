@@ -6,12 +6,12 @@ import (
 	"testing"
 )
 
-// stuck is a future that raft never answers (hashicorp/raft#498).
+// stuck is a future that raft never completes (hashicorp/raft#498).
 type stuck chan struct{}
 
 func (s stuck) Error() error { <-s; return nil }
 
-func TestAFutureThatIsNeverAnsweredHoldsNobody(t *testing.T) {
+func TestAFutureThatNeverCompletesHoldsNobody(t *testing.T) {
 	f := stuck(make(chan struct{}))
 	defer close(f)
 	stopped := make(chan struct{})

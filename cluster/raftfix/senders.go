@@ -18,8 +18,8 @@ var ErrSuperseded = errors.New("the peer has made another connection since")
 // of a command is never proposed after a newer one:
 //
 //	12:00:00  n2 sends a claim to n1, the leader. n1 is paused before it reads the claim
-//	12:00:05  n2 has no answer, and sends a copy over a new connection
-//	12:00:06  n1 runs again, and answers the copy
+//	12:00:05  n2 has no response, and sends a copy over a new connection
+//	12:00:06  n1 runs again, and responds to the copy
 //	12:00:07  n1 reads the first claim. If the key was released meanwhile, this one would
 //	          claim it again, and nobody would know
 //

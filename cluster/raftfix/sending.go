@@ -17,21 +17,21 @@ var errSnapshotLost = errors.New("the peer responds to heartbeats, but not to th
 // was lost, and that is back at another address, would wait that long.
 //
 // Silence alone does not show a dead connection: the peer may take minutes to check what it has
-// received. But it answers no heartbeats meanwhile (filter.install). So the connection is dead if the
-// peer answers heartbeats for snapshotSilence, and reads nothing of the snapshot.
+// received. But it responds to no heartbeats meanwhile (filter.install). So the connection is dead if the
+// peer responds to heartbeats for snapshotSilence, and reads nothing of the snapshot.
 //
 // The Carrier's call cannot be interrupted. It ends when TCP gives up, and reads no more of data.
 func (t *Transport) sendSnapshot(id raft.ServerID, addr raft.ServerAddress, req *raft.InstallSnapshotRequest, resp *raft.InstallSnapshotResponse, data io.Reader) error {
 	s := &sending{data: data}
 	t.sendings.Store(id, s)
 	defer t.sendings.CompareAndDelete(id, s)
-	var answer raft.InstallSnapshotResponse
+	var response raft.InstallSnapshotResponse
 	done := make(chan error, 1)
-	go func() { done <- t.Carrier.InstallSnapshot(id, addr, req, &answer, s) }()
+	go func() { done <- t.Carrier.InstallSnapshot(id, addr, req, &response, s) }()
 	for ticks := time.Tick(time.Second); ; {
 		select {
 		case err := <-done:
-			*resp = answer
+			*resp = response
 			return err
 		case <-ticks:
 			if s.giveUp(time.Second) {
@@ -41,7 +41,7 @@ func (t *Transport) sendSnapshot(id raft.ServerID, addr raft.ServerAddress, req 
 	}
 }
 
-// noteHeartbeat notes that a peer has answered a heartbeat.
+// noteHeartbeat notes that a peer has responded to a heartbeat.
 func (t *Transport) noteHeartbeat(id raft.ServerID) {
 	if s, ok := t.sendings.Load(id); ok {
 		s.(*sending).heard.Store(true)
@@ -50,11 +50,11 @@ func (t *Transport) noteHeartbeat(id raft.ServerID) {
 
 // sending is a snapshot on its way to a peer.
 type sending struct {
-	heard atomic.Bool // the peer has answered a heartbeat since the last call of giveUp
+	heard atomic.Bool // the peer has responded to a heartbeat since the last call of giveUp
 
 	mu      sync.Mutex
 	data    io.Reader     // nil once the snapshot is given up
-	ignored time.Duration // for how long the peer has answered heartbeats since the last Read
+	ignored time.Duration // for how long the peer has responded to heartbeats since the last Read
 }
 
 func (s *sending) Read(b []byte) (int, error) {

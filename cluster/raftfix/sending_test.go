@@ -14,12 +14,12 @@ import (
 func TestASnapshotToALostHostIsGivenUp(t *testing.T) {
 	for name, c := range map[string]struct {
 		bytes      int           // that the peer reads, one in each pause
-		pause      time.Duration // also before it answers
-		heartbeats bool          // whether it answers them meanwhile
+		pause      time.Duration // also before it responds
+		heartbeats bool          // whether it responds to them meanwhile
 		want       error
 	}{
 		"lost halfway":             {5, time.Minute, true, errSnapshotLost},
-		"lost before its answer":   {0, time.Minute, true, errSnapshotLost},
+		"lost before its response": {0, time.Minute, true, errSnapshotLost},
 		"it checks for long":       {0, 10 * time.Minute, false, nil},
 		"it discards it in pieces": {5, snapshotSilence / 2, true, nil},
 	} {
@@ -31,9 +31,9 @@ func TestASnapshotToALostHostIsGivenUp(t *testing.T) {
 				trans := NewTransport(own, Node{Candidate: fixed{}, Log: hangingLog{}, Raft: notRunning})
 				defer trans.Close()
 				sent := make(chan error, 1)
-				var answer raft.InstallSnapshotResponse
+				var response raft.InstallSnapshotResponse
 				go func() {
-					sent <- trans.InstallSnapshot("peer", "peer", &raft.InstallSnapshotRequest{}, &answer, strings.NewReader("state"))
+					sent <- trans.InstallSnapshot("peer", "peer", &raft.InstallSnapshotRequest{}, &response, strings.NewReader("state"))
 				}()
 				snapshot, peerErr := <-peer.Consumer(), make(chan error)
 				go func() {
@@ -60,8 +60,8 @@ func TestASnapshotToALostHostIsGivenUp(t *testing.T) {
 				if err := <-peerErr; c.bytes > 0 && !errors.Is(err, c.want) { // raft closes a snapshot that was given up
 					t.Errorf("a later read of the snapshot: %v, want %v", err, c.want)
 				}
-				if answer.Success != (c.want == nil) {
-					t.Errorf("the answer is %+v", answer)
+				if response.Success != (c.want == nil) {
+					t.Errorf("the response is %+v", response)
 				}
 			})
 		})

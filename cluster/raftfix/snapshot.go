@@ -15,7 +15,7 @@ const snapshotSilence = 8 * time.Second
 
 var errSilent = errors.New("the leader that sends the snapshot has fallen silent")
 
-// install forwards a leader's snapshot to raft, if raft needs it. It waits for raft's answer, because later
+// install forwards a leader's snapshot to raft, if raft needs it. It waits for raft's response, because later
 // messages are checked against the new state. It returns false if the filter (filter.go) must stop.
 //
 // Raft's installSnapshot reads the snapshot on its main loop. If the leader has lost its power or
@@ -40,25 +40,25 @@ func (f *filter) install(rpc raft.RPC, sent *raft.InstallSnapshotRequest) bool {
 		feed(pipeWriter, rpc.Reader, snapshotSilence)
 	}()
 	f.installing.Store(true)
-	answer, open := f.ask(raft.RPC{Command: rpc.Command, Reader: raftReads})
+	response, open := f.ask(raft.RPC{Command: rpc.Command, Reader: raftReads})
 	f.installing.Store(false)
 	raftReads.Close() // raft may not have read to the end
 	if open {
 		go func() {
 			<-drained // otherwise the unread rest would be taken for the next message
-			rpc.RespChan <- answer
+			rpc.RespChan <- response
 		}()
 	}
 	return open
 }
 
-// decline answers a snapshot that raft does not get. It first reads the snapshot to the end.
+// decline responds to a snapshot that raft does not get. It first reads the snapshot to the end.
 // Otherwise the rest would be taken for the next message (hashicorp/raft#212).
-func decline(rpc raft.RPC, answer *raft.InstallSnapshotResponse, err error) {
+func decline(rpc raft.RPC, response *raft.InstallSnapshotResponse, err error) {
 	_, readErr := io.Copy(io.Discard, rpc.Reader)
 	err = errors.Join(err, readErr)
-	answer.Success = answer.Success && err == nil
-	rpc.Respond(answer, err)
+	response.Success = response.Success && err == nil
+	rpc.Respond(response, err)
 }
 
 // feed copies a snapshot from a connection to a pipe. If nothing arrives for the time silence,

@@ -11,8 +11,8 @@ import (
 )
 
 // installing sends a snapshot through a filter. It returns the filter, the message that raft gets,
-// the end at which the leader writes, and the answers that the leader gets.
-func installing(t *testing.T) (in *filter, toRaft raft.RPC, sends *io.PipeWriter, answers <-chan raft.RPCResponse) {
+// the end at which the leader writes, and the responses that the leader gets.
+func installing(t *testing.T) (in *filter, toRaft raft.RPC, sends *io.PipeWriter, _ <-chan raft.RPCResponse) {
 	disk := make(chan struct{})
 	close(disk)
 	peers := make(chan raft.RPC)
@@ -26,7 +26,7 @@ func installing(t *testing.T) (in *filter, toRaft raft.RPC, sends *io.PipeWriter
 
 func TestASnapshotWhoseLeaderFallsSilentIsGivenUp(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		_, toRaft, sends, answers := installing(t)
+		_, toRaft, sends, responses := installing(t)
 		go func() { _, _ = sends.Write([]byte("begun")) }()
 		got, err := io.ReadAll(toRaft.Reader)
 		if string(got) != "begun" || !errors.Is(err, errSilent) {
@@ -34,19 +34,19 @@ func TestASnapshotWhoseLeaderFallsSilentIsGivenUp(t *testing.T) {
 		}
 		toRaft.Respond(nil, err)
 		synctest.Wait()
-		if len(answers) > 0 {
-			t.Error("it answers while the rest may come")
+		if len(responses) > 0 {
+			t.Error("it responds while the rest may come")
 		}
 		sends.Close()
-		if answer := <-answers; !errors.Is(answer.Error, errSilent) {
-			t.Errorf("its leader is told %v", answer.Error)
+		if response := <-responses; !errors.Is(response.Error, errSilent) {
+			t.Errorf("its leader is told %v", response.Error)
 		}
 	})
 }
 
 func TestASnapshotThatComesSlowlyIsTaken(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		in, toRaft, sends, answers := installing(t)
+		in, toRaft, sends, responses := installing(t)
 		tr := Transport{filter: in}
 		go func() {
 			for range 10 {
@@ -62,7 +62,7 @@ func TestASnapshotThatComesSlowlyIsTaken(t *testing.T) {
 			t.Errorf("raft reads %q, %v", got, err)
 		}
 		toRaft.Respond(nil, nil)
-		<-answers
+		<-responses
 		synctest.Wait()
 		if tr.Behind() {
 			t.Error("silence would not count after the snapshot")

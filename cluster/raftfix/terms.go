@@ -34,14 +34,14 @@ type StableStore interface {
 //   - The term of a vote is never on disk without its candidate. Otherwise a node that voted for n1
 //     in term 4 could believe after a crash that it did so in term 5.
 //   - A term is on disk before a peer learns of it, and before an entry is stored in it. So Flush
-//     is called before this node asks for a vote or answers such a request, and before raft gets a
+//     is called before this node asks for a vote or responds to such a request, and before raft gets a
 //     message from a peer (filter.pass). Guard checks the rule for entries.
 type Terms struct {
 	StableStore
 	raft func() *raft.Raft
 
 	mu    channelMutex
-	asked bool              // a peer has asked for this node's vote, and raft has not answered yet
+	asked bool              // a peer has asked for this node's vote, and raft has not responded yet
 	held  map[string][]byte // not on disk yet
 
 	heldTerm   atomic.Uint64 // raft's current term while it is in held, and otherwise 0
@@ -71,7 +71,7 @@ func NewTerms(s StableStore, r func() *raft.Raft) *Terms {
 // peer or for itself. Before raft runs it holds nothing back, even if a peer has already asked.
 //
 // It skips a term that is on disk already. Raft sets its term again whenever a candidate hears from its
-// leader, and answers no heartbeat meanwhile. With syncs of 200 ms that would take 400 ms, and a leader
+// leader, and responds to no heartbeat meanwhile. With syncs of 200 ms that would take 400 ms, and a leader
 // that needs this node for its majority steps down after 300 ms.
 func (t *Terms) SetUint64(key []byte, value uint64) error {
 	if string(key) == currentTerm && value != 0 && value == t.storedTerm.Load() {

@@ -27,15 +27,15 @@ func (c counting) SetAll(values map[string][]byte) error {
 
 func (f *follower) askForVote(term, lastTerm uint64) bool {
 	f.t.Helper()
-	var answer raft.RequestVoteResponse
+	var response raft.RequestVoteResponse
 	err := f.leader.RequestVote("follower", followerAddr, &raft.RequestVoteRequest{
 		ProtocolVersion: 3, ID: []byte("leader"), Addr: []byte(leaderAddr),
 		Term: term, LastLogIndex: 1, LastLogTerm: lastTerm,
-	}, &answer)
+	}, &response)
 	if err != nil {
 		f.t.Fatal(err)
 	}
-	return answer.Granted
+	return response.Granted
 }
 
 func TestAVoteIsOneCommitAndATermIsOnDiskBeforeItIsTold(t *testing.T) {
@@ -121,8 +121,8 @@ func TestACandidatesTermIsOnDiskBeforeItAsksForAVote(t *testing.T) {
 	if err := terms.SetUint64([]byte("CurrentTerm"), 7); err != nil || len(commits) != 0 {
 		t.Fatalf("the term is not held back: %q, %v", commits, err)
 	}
-	var answer raft.RequestVoteResponse
-	if err := own.RequestVote("peer", "up", &raft.RequestVoteRequest{Term: 7}, &answer); err != nil || !answer.Granted {
+	var response raft.RequestVoteResponse
+	if err := own.RequestVote("peer", "up", &raft.RequestVoteRequest{Term: 7}, &response); err != nil || !response.Granted {
 		t.Errorf("the peer was not asked: %v", err)
 	}
 }
@@ -133,9 +133,9 @@ type askedPeer struct {
 	onRequest func()
 }
 
-func (p askedPeer) RequestVote(_ raft.ServerID, _ raft.ServerAddress, _ *raft.RequestVoteRequest, answer *raft.RequestVoteResponse) error {
+func (p askedPeer) RequestVote(_ raft.ServerID, _ raft.ServerAddress, _ *raft.RequestVoteRequest, response *raft.RequestVoteResponse) error {
 	p.onRequest()
-	answer.Granted = true
+	response.Granted = true
 	return nil
 }
 
@@ -186,7 +186,7 @@ func TestATermThatComesWithEntriesIsNotHeldBackForAVote(t *testing.T) {
 func TestNoEntryIsStoredInATermThatIsNotOnDisk(t *testing.T) {
 	f := newFollower(t)
 	terms := f.trans.node.Terms
-	terms.setAsked(true) // by mistake
+	terms.setAsked(true) // wrongly
 	if f.send(entries(t, 5, "a")) || f.raft.LastIndex() != 1 || len(f.diverged) != 1 {
 		t.Errorf("the log ends with entry %d, and %d errors stop the node", f.raft.LastIndex(), len(f.diverged))
 	}

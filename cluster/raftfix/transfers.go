@@ -14,15 +14,15 @@ import (
 // again for a while, which avoids a deadlock in raft (hashicorp/raft#696).
 //
 // Before a transfer, raft asks the goroutine that replicates to the voter to send it everything.
-// It does so through a channel with room for one request. If a transfer times out, its request
+// It does so through a channel that buffers one request. If a transfer times out, its request
 // may stay in there:
 //
 //	12:00:00  a transfer to n2 times out while the goroutine waits for n2
-//	12:00:05  the next one waits for room in the channel. This leader refuses all entries meanwhile
+//	12:00:05  the next one waits for space in the channel. This leader refuses all entries meanwhile
 //	12:00:06  this node loses the leadership, and the goroutine ends. Now the transfer never ends,
 //	          and this node refuses entries whenever it leads again
 //
-// The channel is new in each term, so the first transfer always has room. Unreachable voters are
+// The channel is new in each term, so the first transfer always fits. Unreachable voters are
 // never tried, because their goroutine reads no requests.
 type transfers struct {
 	mu    sync.Mutex
@@ -44,7 +44,7 @@ var (
 	// ErrTransferFailed says that a transfer to the voter has failed recently, or is still in
 	// progress.
 	ErrTransferFailed = fmt.Errorf("leadership could not be transferred a moment ago: name another voter, or try again in %v", retryTransfer)
-	// ErrUnreachable says that the voter does not answer.
+	// ErrUnreachable says that the voter does not respond.
 	ErrUnreachable = errors.New("the target voter does not respond or, if you named none, no other voter does: start it, or choose another node")
 )
 
@@ -95,7 +95,7 @@ func (t *transfers) failedLocked(id raft.ServerID, term uint64) bool {
 	return ok && last.term == term && time.Since(last.at) < retryTransfer
 }
 
-// postpone is called when id answers again after an outage. If a transfer to it has failed,
+// postpone is called when id responds again after an outage. If a transfer to it has failed,
 // retryTransfer counts from now.
 func (t *transfers) postpone(id raft.ServerID) {
 	t.mu.Lock()

@@ -88,7 +88,7 @@ func TestPeersAreToldOfNoCommitThatItsLeaderDoesNotHold(t *testing.T) {
 	})
 }
 
-// Raft's answer would vouch for the whole log.
+// Raft's response would vouch for the whole log.
 func TestNothingIsTakenInBeforeTheLogIsOnDisk(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		peers, disk := make(chan raft.RPC), make(chan struct{})
@@ -163,7 +163,7 @@ func (c slowConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-func TestALongEntryCrossesASlowLink(t *testing.T) {
+func TestALongEntryCrossesASlowNetwork(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
 		own := NetworkTransport(pipeLayer{near, make(chan net.Conn)}, hclog.NewNullLogger())
@@ -184,8 +184,8 @@ func TestALongEntryCrossesASlowLink(t *testing.T) {
 			t.Fatalf("an entry of 16 MiB: %v", err)
 		}
 		startedAt := time.Now()
-		if err := send(1); err == nil || time.Since(startedAt) > answerTimeout+time.Second {
-			t.Errorf("a peer that does not answer is given up after %v: %v", time.Since(startedAt), err)
+		if err := send(1); err == nil || time.Since(startedAt) > responseTimeout+time.Second {
+			t.Errorf("a peer that does not respond is given up after %v: %v", time.Since(startedAt), err)
 		}
 	})
 }

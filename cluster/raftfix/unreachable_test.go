@@ -245,14 +245,14 @@ func TestWhichPeersAreUnreachable(t *testing.T) {
 		back int // how often it came back
 	}{
 		{"nothing sent", nil, 1, false, 0},
-		{"all answered", []result{{1, true, false}, {1, false, false}}, 1, false, 0},
+		{"all responded", []result{{1, true, false}, {1, false, false}}, 1, false, 0},
 		{"only heartbeats failed", []result{{1, true, true}, {1, true, true}}, 1, false, 0},
-		{"answers after a lost heartbeat", []result{{1, true, true}, {1, true, false}}, 1, false, 0},
+		{"responds after a lost heartbeat", []result{{1, true, true}, {1, true, false}}, 1, false, 0},
 		{"only entries failed", []result{{1, false, true}}, 1, false, 0},
 		{"everything failed", []result{{1, true, true}, {1, false, true}, {1, true, true}}, 1, true, 0},
 		{"everything failed in an earlier term", []result{{1, true, true}, {1, false, true}}, 2, false, 0},
-		{"answers a heartbeat again", []result{{1, true, true}, {1, false, true}, {1, true, false}}, 1, false, 1},
-		{"answers entries again", []result{{1, false, true}, {1, true, true}, {1, false, false}}, 1, false, 1},
+		{"responds to a heartbeat again", []result{{1, true, true}, {1, false, true}, {1, true, false}}, 1, false, 1},
+		{"responds to entries again", []result{{1, false, true}, {1, true, true}, {1, false, false}}, 1, false, 1},
 		{"only heartbeats failed in a later term", []result{{1, true, true}, {1, false, true}, {2, true, true}}, 2, false, 1},
 		{"everything failed in a later term too", []result{{1, true, true}, {1, false, true}, {2, true, true}, {2, false, true}}, 2, true, 1},
 		{"late results of an earlier term", []result{{2, true, true}, {2, false, true}, {1, true, false}, {1, true, true}}, 2, true, 0},

@@ -115,7 +115,7 @@ func isVoter(r *raft.Raft, id raft.ServerID) bool {
 	return slices.ContainsFunc(r.GetConfiguration().Configuration().Servers, func(s raft.Server) bool { return s.ID == id && s.Suffrage == raft.Voter })
 }
 
-// forgetLeader runs before raft answers a pre-vote. If this node is a candidate and still has a
+// forgetLeader runs before raft responds to a pre-vote. If this node is a candidate and still has a
 // leader, it makes raft forget that leader.
 //
 // A candidate can have a leader. Suppose n2 was told to take over, but n1 wins the election in
@@ -179,7 +179,7 @@ func (f *filter) stand(term uint64) bool {
 // fromNobody is the header of a message without a sender. Raft then follows no leader.
 var fromNobody = raft.RPCHeader{ProtocolVersion: raft.ProtocolVersionMax}
 
-// heartbeatFromNobody sends raft a heartbeat that names no leader, and waits for the answer. Raft
+// heartbeatFromNobody sends raft a heartbeat that names no leader, and waits for the response. Raft
 // has then handled all earlier messages. A heartbeat of term 0 has no other effect. One of raft's
 // current term also makes it forget its leader, and ends a candidacy that raft began by itself.
 func (f *filter) heartbeatFromNobody(term uint64) bool {
@@ -187,7 +187,7 @@ func (f *filter) heartbeatFromNobody(term uint64) bool {
 	return open
 }
 
-// vote lets raft answer a peer's request for this node's vote, but sends the answer only when the
+// vote lets raft respond to a peer's request for this node's vote, but sends the response only when the
 // vote is on disk.
 //
 // After setAsked(true), a new term stays in memory, to be written together with the vote (terms.go).
@@ -198,17 +198,17 @@ func (f *filter) vote(rpc raft.RPC) bool {
 		return false
 	}
 	f.node.Terms.setAsked(true)
-	answer, open := f.ask(rpc)
+	response, open := f.ask(rpc)
 	f.node.Terms.setAsked(false)
 	if !open || !f.flush() {
 		return false
 	}
-	rpc.RespChan <- answer
+	rpc.RespChan <- response
 	return true
 }
 
 // flush writes this node's term and vote to disk. If it returns false, they cannot be written:
-// then raft must get and answer nothing more.
+// then raft must get nothing more, and send no response.
 func (f *filter) flush() bool {
 	err := f.node.Terms.Flush()
 	if err != nil {

@@ -52,7 +52,7 @@ func (l *tcpLayer) Close() error {
 	return err
 }
 
-// voter starts a node that grants every vote. It answers once atOnce requests have come.
+// voter starts a node that grants every vote. It responds once atOnce requests have come.
 func voter(t *testing.T, addr string, atOnce int) (raft.ServerAddress, *raft.NetworkTransport) {
 	t.Helper()
 	v := NetworkTransport(listenTCP(t, addr), hclog.NewNullLogger())
@@ -84,14 +84,14 @@ func voter(t *testing.T, addr string, atOnce int) (raft.ServerAddress, *raft.Net
 func TestAPeerThatWasRestartedIsAskedForItsVoteAtOnce(t *testing.T) {
 	for name, ask := range map[string]func(tr *Transport, addr raft.ServerAddress) (bool, error){
 		"pre-vote": func(tr *Transport, addr raft.ServerAddress) (bool, error) {
-			var answer raft.RequestPreVoteResponse
-			err := tr.RequestPreVote("peer", addr, &raft.RequestPreVoteRequest{Term: 1}, &answer)
-			return answer.Granted, err
+			var response raft.RequestPreVoteResponse
+			err := tr.RequestPreVote("peer", addr, &raft.RequestPreVoteRequest{Term: 1}, &response)
+			return response.Granted, err
 		},
 		"vote": func(tr *Transport, addr raft.ServerAddress) (bool, error) {
-			var answer raft.RequestVoteResponse
-			err := tr.RequestVote("peer", addr, &raft.RequestVoteRequest{Term: 1}, &answer)
-			return answer.Granted, err
+			var response raft.RequestVoteResponse
+			err := tr.RequestVote("peer", addr, &raft.RequestVoteRequest{Term: 1}, &response)
+			return response.Granted, err
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -117,7 +117,7 @@ func TestAPeerThatWasRestartedIsAskedForItsVoteAtOnce(t *testing.T) {
 	}
 }
 
-// fixed is a Candidate whose answers a test decides.
+// fixed is a Candidate whose responses a test decides.
 type fixed struct {
 	unfit    bool
 	heldBack func() bool // nil: never
@@ -136,9 +136,9 @@ func TestANodeThatLeavesTheElectionToAnotherGetsNoPreVote(t *testing.T) {
 		Node{Candidate: fixed{heldBack: promises}, Log: hangingLog{}, Raft: notRunning, Terms: newTerms(notRunning)})
 	defer own.Close()
 	for _, heldBack = range []bool{true, false} {
-		var answer raft.RequestPreVoteResponse
-		if err := own.RequestPreVote("peer", addr, &raft.RequestPreVoteRequest{Term: 1}, &answer); err != nil || answer.Granted == heldBack {
-			t.Errorf("held back: %v, granted: %v, %v", heldBack, answer.Granted, err)
+		var response raft.RequestPreVoteResponse
+		if err := own.RequestPreVote("peer", addr, &raft.RequestPreVoteRequest{Term: 1}, &response); err != nil || response.Granted == heldBack {
+			t.Errorf("held back: %v, granted: %v, %v", heldBack, response.Granted, err)
 		}
 	}
 }

@@ -19,7 +19,7 @@ import (
 )
 
 // Conns holds this node's connection to each peer. Over it, the node sends commands, pings and operators'
-// requests as frames (frame.go). Many can be in flight at once: an answer has the id of its request.
+// requests as frames (frame.go). Many can be in flight at once: a response has the id of its request.
 type Conns struct {
 	Context context.Context // ends every connection
 	Spawn   func(func())
@@ -61,23 +61,23 @@ type Conn struct {
 // socket is one TCP connection of a Conn, from its dial to its end. All requests that wait for the
 // dial share its result, and a request that gives up does not cancel it.
 type socket struct {
-	dialled    chan struct{} // closed when the dial has ended. Then err is set, or conn and w are.
-	err        error
-	conn       net.Conn
-	w          *frames.Writer
-	owner      *Conn
-	broken     atomic.Bool // the next request dials again
-	answerOwed atomic.Bool // the peer owes an answer, even if nobody waits for it any more
+	dialled      chan struct{} // closed when the dial has ended. Then err is set, or conn and w are.
+	err          error
+	conn         net.Conn
+	w            *frames.Writer
+	owner        *Conn
+	broken       atomic.Bool // the next request dials again
+	responseOwed atomic.Bool // the peer owes a response, even if nobody waits for it any more
 
 	mu      sync.Mutex
 	nextID  uint64
-	pending map[uint64]chan frames.Frame // by frame id; each gets one answer, or is closed by fail
+	pending map[uint64]chan frames.Frame // by frame id; each gets one response, or is closed by fail
 }
 
 const (
-	// dialTimeout bounds a dial to a peer that does not answer.
+	// dialTimeout bounds a dial to a peer that does not respond.
 	dialTimeout = time.Second
-	// pingAfter is how long a peer that owes an answer may be silent before it is pinged.
+	// pingAfter is how long a peer that owes a response may be silent before it is pinged.
 	pingAfter = time.Second
 	// maxSilence is how long it may then stay silent before the connection is closed. TCP may need
 	// minutes to notice a partition.
@@ -90,9 +90,9 @@ var ErrNotSent = errors.New("not sent")
 // ErrBroken: the connection broke after the request may have been sent.
 var ErrBroken = errors.New("connection broke before the response")
 
-// Call sends one frame and returns the channel of its answer. If the connection breaks, the
-// channel is closed without an answer. The caller must call forget when it no longer waits.
-func (c *Conn) Call(ctx context.Context, kind frames.Kind, payload []byte) (answer <-chan frames.Frame, forget func(), err error) {
+// Call sends one frame and returns the channel of its response. If the connection breaks, the
+// channel is closed without a response. The caller must call forget when it no longer waits.
+func (c *Conn) Call(ctx context.Context, kind frames.Kind, payload []byte) (response <-chan frames.Frame, forget func(), err error) {
 	s, err := c.connect(ctx)
 	if err != nil {
 		return nil, nil, errors.Join(ErrNotSent, err)
@@ -102,7 +102,7 @@ func (c *Conn) Call(ctx context.Context, kind frames.Kind, payload []byte) (answ
 	s.nextID++
 	id := s.nextID
 	s.pending[id] = ch
-	s.answerOwed.Store(true)
+	s.responseOwed.Store(true)
 	s.mu.Unlock()
 	forget = func() {
 		s.mu.Lock()
@@ -116,7 +116,7 @@ func (c *Conn) Call(ctx context.Context, kind frames.Kind, payload []byte) (answ
 	return ch, forget, nil
 }
 
-// Ask sends one frame and waits for the answer.
+// Ask sends one frame and waits for the response.
 func (c *Conn) Ask(ctx context.Context, kind frames.Kind, payload []byte) (frames.Frame, error) {
 	ch, forget, err := c.Call(ctx, kind, payload)
 	if err != nil {
@@ -134,9 +134,9 @@ func (c *Conn) Ask(ctx context.Context, kind frames.Kind, payload []byte) (frame
 	}
 }
 
-// AskJSON is Ask for a question and an answer in JSON.
-func (c *Conn) AskJSON(ctx context.Context, kind frames.Kind, question, answer any) error {
-	b, err := json.Marshal(question)
+// AskJSON is Ask for a request and a response in JSON.
+func (c *Conn) AskJSON(ctx context.Context, kind frames.Kind, request, response any) error {
+	b, err := json.Marshal(request)
 	if err != nil {
 		return fmt.Errorf("encode request: %w", err)
 	}
@@ -144,7 +144,7 @@ func (c *Conn) AskJSON(ctx context.Context, kind frames.Kind, question, answer a
 	if err != nil {
 		return err
 	}
-	if err := json.Unmarshal(f.Payload, answer); err != nil {
+	if err := json.Unmarshal(f.Payload, response); err != nil {
 		return fmt.Errorf("decode response: %w", err)
 	}
 	return nil
@@ -171,7 +171,7 @@ func (c *Conn) connect(ctx context.Context) (*socket, error) {
 	}
 }
 
-// run dials, tells the peer which connection this is, and reads answers until the connection ends.
+// run dials, tells the peer which connection this is, and reads responses until the connection ends.
 func (c *Conn) run(s *socket, which raftfix.Connection) {
 	ctx, cancel := context.WithTimeout(c.all.Context, dialTimeout)
 	s.conn, s.err = c.all.Dial(ctx, c.id)
@@ -191,7 +191,7 @@ func (c *Conn) run(s *socket, which raftfix.Connection) {
 	s.fail()
 }
 
-// read gives each answer to the request that waits for it, until the connection breaks.
+// read gives each response to the request that waits for it, until the connection breaks.
 func (s *socket) read() {
 	r := bufio.NewReaderSize(s, 64<<10)
 	for {
@@ -202,7 +202,7 @@ func (s *socket) read() {
 		s.mu.Lock()
 		ch := s.pending[f.ID]
 		delete(s.pending, f.ID)
-		s.answerOwed.Store(len(s.pending) > 0)
+		s.responseOwed.Store(len(s.pending) > 0)
 		s.mu.Unlock()
 		if ch != nil {
 			ch <- f
@@ -210,8 +210,8 @@ func (s *socket) read() {
 	}
 }
 
-// Read reads from the connection. If the peer owes an answer and is silent for a second, Read pings
-// it: a command may take long, but a ping is answered at once. If the peer sends nothing for
+// Read reads from the connection. If the peer owes a response and is silent for a second, Read pings
+// it: a command may take long, but a ping gets its response at once. If the peer sends nothing for
 // another maxSilence, Read fails.
 func (s *socket) Read(b []byte) (int, error) {
 	for silent := time.Duration(0); ; {
@@ -220,7 +220,7 @@ func (s *socket) Read(b []byte) (int, error) {
 		if n > 0 {
 			s.owner.Received.Add(1)
 		}
-		owes := s.answerOwed.Load()
+		owes := s.responseOwed.Load()
 		switch {
 		case !errors.Is(err, os.ErrDeadlineExceeded), owes && silent >= maxSilence:
 			return n, err

@@ -93,7 +93,7 @@ func TestAConnectionThatWentDeadIsGivenUp(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 500*time.Millisecond)
 		defer cancel()
 		if _, err := l.Ask(ctx, FramePing, []byte("{}")); !errors.Is(err, context.DeadlineExceeded) {
-			t.Fatalf("a ping that nobody answers: %v", err)
+			t.Fatalf("a ping to which nobody responds: %v", err)
 		}
 		// The dead connection must be closed before the next request comes.
 		synctest.Sleep(maxSilence + pingAfter)
@@ -109,7 +109,7 @@ func TestAConnectionThatWentDeadIsGivenUp(t *testing.T) {
 func TestASlowCommandIsWaitedForWhileThePeerIsThere(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		l, far := pipeConn(t)
-		answer, forget, err := l.Call(t.Context(), FramePropose, []byte("slow"))
+		response, forget, err := l.Call(t.Context(), FramePropose, []byte("slow"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -134,8 +134,8 @@ func TestASlowCommandIsWaitedForWhileThePeerIsThere(t *testing.T) {
 				time.AfterFunc(10*maxSilence, func() { SendResult(w, f.ID, Result{Verdict: NotApplied}) })
 			}
 		}()
-		if f, ok := <-answer; !ok || f.Kind != FrameResult {
-			t.Errorf("answer %v, %v: the connection was given up", f.Kind, ok)
+		if f, ok := <-response; !ok || f.Kind != FrameResult {
+			t.Errorf("response %v, %v: the connection was given up", f.Kind, ok)
 		}
 		time.Sleep(10 * maxSilence)
 		if l.socket.broken.Load() {
@@ -144,7 +144,7 @@ func TestASlowCommandIsWaitedForWhileThePeerIsThere(t *testing.T) {
 	})
 }
 
-func TestAnAnswerThatDoesNotFitIsToldToBeAskedForAgain(t *testing.T) {
+func TestAResultThatDoesNotFitIsToldToBeAskedForAgain(t *testing.T) {
 	t.Parallel()
 	near, far := net.Pipe()
 	w := frames.NewWriter(near)
@@ -176,6 +176,6 @@ func TestAnAnswerThatDoesNotFitIsToldToBeAskedForAgain(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got, err := DecodeResult(f.Payload); err != nil || f.ID != 2 || got.Verdict != Unknown {
-		t.Errorf("answer to %d is %+v (%v), want unknown to 2", f.ID, got, err)
+		t.Errorf("the response to %d is %+v (%v), want unknown to 2", f.ID, got, err)
 	}
 }

@@ -11,20 +11,20 @@ import (
 )
 
 // Nodes send each other commands, pings, and operators' requests in frames: conn.go asks, and
-// cluster/serve.go answers. This file has the kinds of frames, and the payloads that are not JSON.
+// cluster/serve.go responds. This file has the kinds of frames, and the payloads that are not JSON.
 
 // MaxFrame bounds the memory for one frame. The largest command carries one response body
 // and its headers.
 const MaxFrame = 40 << 20
 
 const (
-	FramePropose     frames.Kind = 1 // payload: an encoded fsm.Command
-	FrameResult      frames.Kind = 2 // payload: an encoded Result
-	FramePing        frames.Kind = 3 // payload: JSON ping
-	FramePong        frames.Kind = 4 // payload: JSON pong
-	FrameAdmin       frames.Kind = 5 // payload: JSON adminRequest
-	FrameAdminAnswer frames.Kind = 6 // payload: JSON adminAnswer
-	frameOpen        frames.Kind = 7 // payload: an encoded raftfix.Connection
+	FramePropose       frames.Kind = 1 // payload: an encoded fsm.Command
+	FrameResult        frames.Kind = 2 // payload: an encoded Result
+	FramePing          frames.Kind = 3 // payload: JSON ping
+	FramePong          frames.Kind = 4 // payload: JSON pong
+	FrameAdmin         frames.Kind = 5 // payload: JSON adminRequest
+	FrameAdminResponse frames.Kind = 6 // payload: JSON adminResponse
+	frameOpen          frames.Kind = 7 // payload: an encoded raftfix.Connection
 )
 
 // appendConnection encodes the first frame of a connection. It numbers the sender's process and the
@@ -61,7 +61,7 @@ const (
 	Unknown Verdict = 4
 )
 
-// Result answers one proposal.
+// Result is the response to one proposal.
 type Result struct {
 	Verdict Verdict
 	Index   uint64       // of the log entry, if applied
@@ -99,11 +99,11 @@ func DecodeResult(b []byte) (Result, error) {
 	return Result{Verdict: Unknown}, errResult
 }
 
-// maxOverflow is room beyond frames.MaxQueued, for the short replies to commands whose results do
+// maxOverflow is capacity beyond frames.MaxQueued, for the short replies to commands whose results do
 // not fit.
 const maxOverflow = 1 << 20
 
-// SendResult sends the result of one proposal. If w has no room for it, the peer gets the verdict
+// SendResult sends the result of one proposal. If it does not fit into w, the peer gets the verdict
 // unknown, and sends the command again. Its request id keeps it from being applied twice.
 func SendResult(w *frames.Writer, id uint64, r Result) {
 	b, err := r.encode()

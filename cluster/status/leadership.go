@@ -1,6 +1,6 @@
 package status
 
-// Leadership says who leads, as far as one node knows without asking another. It is the answer of
+// Leadership says who leads, as far as one node knows without asking another. It is the response of
 // GET /v1/cluster/leader.
 type Leadership struct {
 	Node   string `json:"node"`   // the one that was asked

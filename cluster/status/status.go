@@ -3,7 +3,7 @@ package status
 
 import "time"
 
-// Cluster is the cluster as the answering node sees it. The answer of GET /v1/cluster is this
+// Cluster is the cluster as the responding node sees it. The response of GET /v1/cluster is this
 // as JSON, so its fields must keep their names.
 type Cluster struct {
 	ClusterID    string  `json:"cluster_id"` // a UUID; "" until the cluster is formed
@@ -12,7 +12,7 @@ type Cluster struct {
 	Nodes        []Node  `json:"nodes"`
 	ClusterTime  Stamp   `json:"cluster_time"`  // this node's estimate
 	FeatureLevel uint32  `json:"feature_level"` // what all nodes understand (fsm/level.go)
-	Node         string  `json:"node"`          // the id of the answering node
+	Node         string  `json:"node"`          // the id of the responding node
 	Version      string  `json:"version"`       // its release
 	Records      Records `json:"records"`
 	// ClaimedLeader is a peer that says it leads, while Leader is "". Raft's heartbeats arrive over connections
@@ -40,18 +40,18 @@ type KeySettings struct {
 type Node struct {
 	ID       string `json:"id"`
 	RaftAddr string `json:"raft_addr"`
-	HTTPAddr string `json:"http_addr"` // as the node reported it; "" if it never answered
+	HTTPAddr string `json:"http_addr"` // as the node reported it; "" if it never responded
 	Voter    bool   `json:"voter"`
-	// Healthy: the node answered just now, and is ready. Reason is why it is not ready.
+	// Healthy: the node responded just now, and is ready. Reason is why it is not ready.
 	Healthy      bool   `json:"healthy"`
 	AppliedIndex uint64 `json:"applied_index"`
-	// LastContact is when the node last answered; nil if it never did.
+	// LastContact is when the node last responded; nil if it never did.
 	LastContact *Stamp `json:"last_contact"`
 	// SettingsDigest is a digest of the settings that must be the same on all nodes.
 	SettingsDigest string `json:"settings_digest"`
 	Reason         string `json:"reason,omitempty"`
 	// TLS is the mode of the node's ports for clients and peers: "on", "off", or "migration",
-	// which also accepts plain text. It is "unknown" if the node does not answer.
+	// which also accepts plain text. It is "unknown" if the node does not respond.
 	TLS string `json:"tls"`
 	// ClusterFile is the digest of its cluster file, which has the certificate authorities and
 	// should be the same on all nodes; "" if it has none.
@@ -76,7 +76,7 @@ type Condition struct {
 	Overloaded bool `json:"overloaded,omitempty"`
 	// LastBackup is when a backup was last reported to it as stored, since it started.
 	LastBackup Stamp `json:"last_backup_at,omitzero"`
-	// Since the node started: requests that it let run, and requests that it answered with a
+	// Since the node started: requests that it let run, and requests to which it responded with a
 	// recorded response.
 	NewKeys int64 `json:"new_keys,omitempty"`
 	Replays int64 `json:"replays,omitempty"`

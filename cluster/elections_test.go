@@ -30,9 +30,9 @@ func TestALeaderThatRefusesAnOutdatedFollowerIsNotDead(t *testing.T) {
 			defer f.peers.SetNodes(cluster, nodes, index+3)
 			c.nodes[leader].peers.SetNodes(cluster, nodes, index+2)
 			if _, err := f.peers.DialCommands(t.Context(), c.peers[leader].ID); err == nil || !strings.Contains(err.Error(), "has yet to learn") {
-				return fmt.Errorf("the leader answers an outdated follower with %v", err)
+				return fmt.Errorf("the leader responds to an outdated follower with %v", err)
 			}
-			if f.failover.isDead(c.peers[leader].ID) {
+			if f.elections.isDead(c.peers[leader].ID) {
 				return errors.New("a leader that refuses an outdated follower counts as dead")
 			}
 			return nil
