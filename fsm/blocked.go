@@ -70,7 +70,7 @@ func (m *Machine) Blocked(after Key, limit int) (held []Held, err error) {
 	from := append(appendName(nil, tableRecord, after.Namespace, after.Key), 0) // the 0 makes it sort just above after
 	addIfBlocked := func(recordKey []byte) error {
 		rec, err := readStored[Record](m.store, recordKey)
-		if rec.asOf(now).blocked() {
+		if rec.AsOf(now).blocked() {
 			held = append(held, Held{splitName(recordKey), rec})
 		}
 		return err

@@ -7,6 +7,40 @@ import (
 	"github.com/onced/onced/fsm/store"
 )
 
+// A claim lasts until its lease expires, and then becomes unknown. A completed or unknown record lasts
+// for its TTL, and then counts as absent. All times are in milliseconds of cluster time.
+
+func (x *Record) dueAt() int64 {
+	if x.State == State_CLAIMED {
+		return x.LeaseExpiresAt
+	}
+	return x.ExpiresAt
+}
+
+// Expired reports whether the record counts as absent at now, removed or not.
+func (x *Record) Expired(now int64) bool { return x.State != State_CLAIMED && x.ExpiresAt <= now }
+
+func (x *Record) inFlight(now int64) bool { return x.State == State_CLAIMED && x.LeaseExpiresAt > now }
+
+// becomeUnknown is for a claim whose lease has expired, or whose holder does not know the outcome.
+func (x *Record) becomeUnknown(now int64) {
+	x.State = State_UNKNOWN
+	x.LeaseExpiresAt = 0
+	x.ExpiresAt = now + x.Ttl
+}
+
+// AsOf returns the record as it is at now: nil if it has expired, unknown if its lease has. It may
+// change x.
+func (x *Record) AsOf(now int64) *Record {
+	if x == nil || x.Expired(now) {
+		return nil
+	}
+	if x.State == State_CLAIMED && x.LeaseExpiresAt <= now {
+		x.becomeUnknown(now)
+	}
+	return x
+}
+
 // The due index (tableDue) lists leases, records and remembered commands (copies.go) by the time at
 // which they expire. An entry is "due" once that time has come. The leader asks Machine.Due whether
 // one is, and then puts an EXPIRE command into the log, which every node applies with expire.

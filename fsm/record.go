@@ -42,7 +42,7 @@ func (t *transaction) slot(namespace, key string) (slot, error) {
 	t.recordKey = appendName(t.recordKey[:0], tableRecord, namespace, key)
 	rec, err := readStored[Record](t.batch, t.recordKey)
 	s := slot{namespace: namespace, key: key, was: rec.indexed()}
-	if rec != nil && !rec.expired(t.meta.Time) {
+	if rec != nil && !rec.Expired(t.meta.Time) {
 		s.rec = rec
 	}
 	return s, err
@@ -128,25 +128,6 @@ func fillBody(from store.Reader, namespace string, rec *Record) error {
 	return nil
 }
 
-func (x *Record) dueAt() int64 {
-	if x.State == State_CLAIMED {
-		return x.LeaseExpiresAt
-	}
-	return x.ExpiresAt
-}
-
-// expired reports whether the record counts as absent at now, removed or not.
-func (x *Record) expired(now int64) bool { return x.State != State_CLAIMED && x.ExpiresAt <= now }
-
-func (x *Record) inFlight(now int64) bool { return x.State == State_CLAIMED && x.LeaseExpiresAt > now }
-
-// becomeUnknown is for a claim whose lease has expired, or whose holder does not know the outcome.
-func (x *Record) becomeUnknown(now int64) {
-	x.State = State_UNKNOWN
-	x.LeaseExpiresAt = 0
-	x.ExpiresAt = now + x.Ttl
-}
-
 // becomeCompleted stores the response, whether or not the lease has expired. It clears the fields
 // that describe an unfinished claim: fsm.proto explains them.
 func (x *Record) becomeCompleted(meta *Meta, response *Response) {
@@ -176,18 +157,6 @@ func (x *Record) dropPurchase() {
 // them after its work. Below feature level 6 (level.go) every 4xx is a refusal.
 func isRefusal(status int32, level uint32) bool {
 	return status/100 == 4 && (level < CallerLevel || !slices.Contains([]int32{408, 421, 425, 429}, status))
-}
-
-// asOf returns the record as it is at now: nil if it has expired, unknown if its lease has. It may
-// change x.
-func (x *Record) asOf(now int64) *Record {
-	if x == nil || x.expired(now) {
-		return nil
-	}
-	if x.State == State_CLAIMED && x.LeaseExpiresAt <= now {
-		x.becomeUnknown(now)
-	}
-	return x
 }
 
 // CompletedBy reports whether a copy of the COMPLETE c has completed x, so that c would change nothing. x may be nil.

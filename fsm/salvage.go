@@ -104,7 +104,7 @@ func NewSalvage(into Store, readable iter.Seq2[Pair, error]) (*Salvage, error) {
 				return err
 			}
 		}
-		if rec.expired(t.meta.Time) { // its entry in tableSubject may be another record's by now
+		if rec.Expired(t.meta.Time) { // its entry in tableSubject may be another record's by now
 			rec.Subject = nil
 		}
 		return t.replace(name, rec)

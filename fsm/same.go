@@ -119,7 +119,7 @@ func (t *transaction) findEarlier(s slot, c *Command) (*Held, error) {
 		if err != nil {
 			return nil, err
 		}
-		if rec = rec.asOf(t.meta.Time); rec != nil { // otherwise it has expired, and is not removed yet
+		if rec = rec.AsOf(t.meta.Time); rec != nil { // otherwise it has expired, and is not removed yet
 			return &Held{Key{s.namespace, r.Key}, rec}, nil
 		}
 	}

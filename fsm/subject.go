@@ -187,7 +187,7 @@ func (t *transaction) recordElsewhere(s slot, namespace string) (*Record, error)
 		return nil, nil
 	}
 	rec, err := readStored[Record](t.batch, appendName(nil, tableRecord, namespace, s.key))
-	return rec.asOf(t.meta.Time), err
+	return rec.AsOf(t.meta.Time), err
 }
 
 // credentialChanged returns the refusal because of rec. It shows only its state: the record may be a stranger's.

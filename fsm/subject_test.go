@@ -42,7 +42,7 @@ func (r *rig) recountEntries() {
 		for _, fingerprint := range rec.entries().fingerprints {
 			if e, _ := t.findEntry(rec.Subject.Id, name.Key, fingerprint); e.namespace() == name.Namespace {
 				found++
-			} else if !rec.expired(r.Meta().Time) {
+			} else if !rec.Expired(r.Meta().Time) {
 				r.Errorf("the entry of %s in %s names %q", name.Key, name.Namespace, e.namespace())
 			}
 		}
