@@ -11,7 +11,7 @@ import (
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
-// startClaims returns the URL of a node that has no leader for its first answers, and then grants
+// startClaims returns the URL of a node that has no leader for its first responses, and then grants
 // every claim.
 func startClaims(t *testing.T, leaderless int64) string {
 	t.Helper()

@@ -86,10 +86,10 @@ func TestTheSamePurchaseUnderAnotherKey(t *testing.T) {
 	})
 }
 
-func TestTheMiddlewareKnowsWhichAnswersSayTryAgain(t *testing.T) {
+func TestTheMiddlewareKnowsWhichResponsesSayTryAgain(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		s := serve(t, func(w http.ResponseWriter, r *http.Request) {
-			status, outcome, said := strings.Cut(r.Header.Get("Answer"), " ")
+			status, outcome, said := strings.Cut(r.Header.Get("Respond"), " ")
 			if said {
 				w.Header().Set("Onced-Outcome", outcome)
 			}
@@ -100,23 +100,23 @@ func TestTheMiddlewareKnowsWhichAnswersSayTryAgain(t *testing.T) {
 			cfg.OnLapse, cfg.RefuseSame = client.Retry, true
 			cfg.Same = func(_ *http.Request, body []byte) string { return string(body) }
 		})
-		s.post("again-1", "boots", "Answer: 401").is(401, "", false)
-		s.post("again-1", "boots", "Answer: 200 none").is(200, "", false).has("Onced-Outcome", "")
-		s.post("again-1", "boots", "Answer: 409").is(409, "", false)
-		s.post("again-1", "boots", "Answer: 201").is(409, "", true).has("HX-Redirect", "/thanks")
+		s.post("again-1", "boots", "Respond: 401").is(401, "", false)
+		s.post("again-1", "boots", "Respond: 200 none").is(200, "", false).has("Onced-Outcome", "")
+		s.post("again-1", "boots", "Respond: 409").is(409, "", false)
+		s.post("again-1", "boots", "Respond: 201").is(409, "", true).has("HX-Redirect", "/thanks")
 
-		s.post("again-2", "hats", "Answer: 500").is(500, "", false)
-		s.post("again-2", "hats", "Answer: 409").is(409, "", false)
-		s.post("again-3", "hats", "Answer: 201").refused(409, client.ErrSameRequest)
-		s.post("again-2", "hats", "Answer: 201 pending").refused(504, client.ErrOutcomeUnknown)
-		s.post("again-2", "hats", "Answer: 201").is(201, "", false)
+		s.post("again-2", "hats", "Respond: 500").is(500, "", false)
+		s.post("again-2", "hats", "Respond: 409").is(409, "", false)
+		s.post("again-3", "hats", "Respond: 201").refused(409, client.ErrSameRequest)
+		s.post("again-2", "hats", "Respond: 201 pending").refused(504, client.ErrOutcomeUnknown)
+		s.post("again-2", "hats", "Respond: 201").is(201, "", false)
 	})
 }
 
 func TestAStatusOfSettleThatSaysTryAgainFreesTheKey(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		s := serve(t, func(w http.ResponseWriter, r *http.Request) {
-			status, _ := strconv.Atoi(r.Header.Get("Answer"))
+			status, _ := strconv.Atoi(r.Header.Get("Respond"))
 			w.WriteHeader(status)
 		}, func(cfg *client.MiddlewareConfig) {
 			cfg.Route, cfg.SettleContext = "settled-401", t.Context()
@@ -124,8 +124,8 @@ func TestAStatusOfSettleThatSaysTryAgainFreesTheKey(t *testing.T) {
 				return &client.Response{Status: 401}, nil
 			}
 		})
-		s.post("settled-401", "a", "Answer: 408").refused(504, client.ErrOutcomeUnknown)
-		s.post("settled-401", "a", "Answer: 201").is(201, "", false)
+		s.post("settled-401", "a", "Respond: 408").refused(504, client.ErrOutcomeUnknown)
+		s.post("settled-401", "a", "Respond: 201").is(201, "", false)
 	})
 }
 
@@ -152,7 +152,7 @@ func TestACancellationFindsItsRequestOrFails(t *testing.T) {
 	const path = "/api/accounts/7/charges"
 	for name, tt := range map[string]struct {
 		account func(*http.Request) string
-		late    int // the answer to a cancellation after the charge
+		late    int // the response to a cancellation after the charge
 	}{
 		"user":       {func(*http.Request) string { return "" }, 409},
 		"RequestURI": {func(r *http.Request) string { return strings.Split(r.RequestURI, "/")[3] }, 409},

@@ -82,15 +82,15 @@ func TestACallLeavesTheConnectionsThatGet503(t *testing.T) {
 
 func TestForgottenConnectionsCostOneTry(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
-		if err := listWithin(afterConnectionsFail(t, 3, neverAnswers), 6*time.Second); err != nil {
+		if err := listWithin(afterConnectionsFail(t, 3, neverResponds), 6*time.Second); err != nil {
 			t.Error(err)
 		}
-		c := afterConnectionsFail(t, 1, neverAnswers)
+		c := afterConnectionsFail(t, 1, neverResponds)
 		if first, second := listWithin(c, time.Second), listWithin(c, time.Second); first == nil || second != nil {
 			t.Errorf("calls that end before NodeTimeout: %v, and then %v", first, second)
 		}
 		own := &countsCloses{RoundTripper: virtual.Transport(t)}
-		if _ = listWithin(afterConnectionsFail(t, 1, neverAnswers, own.use), 6*time.Second); own.closes > 0 {
+		if _ = listWithin(afterConnectionsFail(t, 1, neverResponds, own.use), 6*time.Second); own.closes > 0 {
 			t.Error("the pool of HTTPClient was closed")
 		}
 	})

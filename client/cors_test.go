@@ -11,7 +11,7 @@ import (
 
 const shop, other = "https://shop.example", "https://other.example"
 
-// cors lets the pages of shop and other read the answers of next, like a CORS package.
+// cors lets the pages of shop and other read the responses of next, like a CORS package.
 func cors(next http.Handler) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Add("Vary", "Origin")
@@ -44,7 +44,7 @@ func TestPagesOfOtherOriginsReadWhatTheyMay(t *testing.T) {
 			may(s.post(key, "a", "Origin: "+shop).is(201, "order a", true), shop)
 			may(s.post(key, "b", "Origin: "+shop).refused(422, client.ErrKeyReused), shop)
 			may(s.post("a,b", "b", "Origin: "+shop).refused(400, client.ErrKeyInvalid), shop)
-			// Only the handler around the middleware allows this page to read answers.
+			// Only the handler around the middleware allows this page to read responses.
 			forOther := map[string]string{"outside": other}[name]
 			may(s.post(key, "a", "Origin: "+other).is(201, "order a", true), forOther)
 			may(s.post(key, "b", "Origin: "+other).refused(422, client.ErrKeyReused), forOther)

@@ -138,7 +138,7 @@ func TestWorkIsSettledByTheNextCall(t *testing.T) {
 			return client.JSON("charged")
 		}, "charged", false, nil},
 		"never-known": {func(int) (*client.Response, error) { return nil, errors.New("it still runs") }, "", false, client.ErrOutcomeUnknown},
-		"no-answer":   {func(int) (*client.Response, error) { return nil, nil }, "", false, client.ErrOutcomeUnknown},
+		"no-response": {func(int) (*client.Response, error) { return nil, nil }, "", false, client.ErrOutcomeUnknown},
 		"refused": {func(int) (*client.Response, error) {
 			return &client.Response{Status: 402, Body: []byte("declined")}, nil
 		}, "", false, &client.Error{}},
@@ -153,9 +153,9 @@ func TestWorkIsSettledByTheNextCall(t *testing.T) {
 			if !errors.Is(err, client.ErrOutcomeUnknown) {
 				t.Fatal(err)
 			}
-			asked, wait := 0, 30*time.Second // the answer ends the wait
+			asked, wait := 0, 30*time.Second // the response ends the wait
 			if tt.err == client.ErrOutcomeUnknown {
-				wait = time.Second // no answer comes
+				wait = time.Second // no response comes
 			}
 			got, ran, err := once(t, c, key, "second", nil, client.DoOptions{Wait: wait, Settle: func(_ context.Context, claim client.Claim) (*client.Response, error) {
 				if claim.Key != key || claim.Fence != lost.Fence || claim.Attempt != lost.Attempt {

@@ -134,7 +134,7 @@ func TestAJobThatDoesNotWaitIsStillSettled(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		c, ctx := dialOwn(t), patient(t)
-		if err := c.Do(ctx, "impatient", returning(errors.New("the bank answered 500"))); !errors.Is(err, client.ErrOutcomeUnknown) {
+		if err := c.Do(ctx, "impatient", returning(errors.New("the bank responded with 500"))); !errors.Is(err, client.ErrOutcomeUnknown) {
 			t.Fatal(err)
 		}
 		asked := 0
@@ -145,7 +145,7 @@ func TestAJobThatDoesNotWaitIsStillSettled(t *testing.T) {
 			return client.JSON("paid")
 		}}
 		if _, _, err := once(t, c, "impatient", "", nil, o); asked != 1 || !strings.Contains(fmt.Sprint(err), "does not know yet") {
-			t.Errorf("after %d questions: %v", asked, err)
+			t.Errorf("after %d outcome checks: %v", asked, err)
 		}
 		if got, ran, err := once(t, c, "impatient", "", nil, o); got != "paid" || ran || err != nil {
 			t.Errorf("the next run got %q, %v, and did the work: %t", got, err, ran)
@@ -153,10 +153,10 @@ func TestAJobThatDoesNotWaitIsStillSettled(t *testing.T) {
 	})
 }
 
-func TestAnAnswerThatIsNotKeptIsStillAPurchase(t *testing.T) {
+func TestAResponseThatIsNotKeptIsStillAPurchase(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		s := serve(t, func(w http.ResponseWriter, r *http.Request) {
-			switch r.Header.Get("Answer") {
+			switch r.Header.Get("Respond") {
 			case "stream":
 				w.Header().Set("Content-Type", "text/event-stream")
 			case "odd":
@@ -167,11 +167,11 @@ func TestAnAnswerThatIsNotKeptIsStillAPurchase(t *testing.T) {
 			fmt.Fprint(w, "more than ten bytes")
 		}, func(cfg *client.MiddlewareConfig) {
 			cfg.MaxResponse, cfg.RefuseSame, cfg.SameWithin = 10, true, time.Hour
-			cfg.Same = func(r *http.Request, _ []byte) string { return "not kept: " + r.Header.Get("Answer") }
+			cfg.Same = func(r *http.Request, _ []byte) string { return "not kept: " + r.Header.Get("Respond") }
 		})
-		for answer, status := range map[string]int{"long": 200, "stream": 200, "odd": 777, "declined": 402} {
-			s.post("tab-1-"+answer, "", "Answer: "+answer).is(status, "more than ten bytes", false)
-			if second := s.post("tab-2-"+answer, "", "Answer: "+answer); answer == "declined" {
+		for response, status := range map[string]int{"long": 200, "stream": 200, "odd": 777, "declined": 402} {
+			s.post("tab-1-"+response, "", "Respond: "+response).is(status, "more than ten bytes", false)
+			if second := s.post("tab-2-"+response, "", "Respond: "+response); response == "declined" {
 				second.is(status, "more than ten bytes", false)
 			} else {
 				second.refused(409, client.ErrSameRequest)

@@ -114,8 +114,8 @@ func ExampleDo() {
 	// ch_1 <nil>
 }
 
-// The connection to the card processor breaks after it has charged the card, so the outcome is
-// unknown. The next call asks the processor instead of charging again.
+// The connection to the card provider breaks after it has charged the card, so the outcome is
+// unknown. The next call asks the provider instead of charging again.
 func ExampleDo_settle() {
 	c, err := client.New(client.Config{Nodes: []string{"http://127.0.0.1:8001", "http://127.0.0.1:8002", "http://127.0.0.1:8003"}})
 	if err != nil {
@@ -123,15 +123,15 @@ func ExampleDo_settle() {
 	}
 	defer c.CloseIdleConnections()
 
-	processor := map[string]receipt{} // the charges of the processor, by key
+	provider := map[string]receipt{} // the charges of the provider, by key
 	charge := func(ctx context.Context, claim client.Claim) (receipt, error) {
-		processor[claim.Key] = receipt{Charge: "ch_2"}
+		provider[claim.Key] = receipt{Charge: "ch_2"}
 		return receipt{}, errors.New("connection reset")
 	}
 	settle := func(ctx context.Context, lost client.Claim) (*client.Response, error) {
-		paid, found := processor[lost.Key]
+		paid, found := provider[lost.Key]
 		if !found {
-			return nil, errors.New("the processor may still be at it")
+			return nil, errors.New("the provider may still be at it")
 		}
 		return client.JSON(paid)
 	}
@@ -251,8 +251,8 @@ func ExampleMiddleware() {
 	// 201 charge 1, replayed: true
 }
 
-// A process may die after it has charged a card and before it has answered. The next retry gets the
-// answer from the service's database.
+// A process may die after it has charged a card and before it has responded. The next retry gets the
+// response from the service's database.
 func ExampleMiddleware_settle() {
 	c, err := client.New(client.Config{Nodes: []string{"http://127.0.0.1:8001", "http://127.0.0.1:8002", "http://127.0.0.1:8003"}})
 	if err != nil {

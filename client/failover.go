@@ -19,14 +19,14 @@ import (
 // at once, so the others need not wait for the result. Back-offs double: 5 s, 10 s, 20 s, up to 5 minutes.
 //
 //	state     what leads to it                     during its back-off, a call asks it       the call that tests it
-//	working   answered                             (it has no back-off)
+//	working   responded                             (it has no back-off)
 //	late      missedDeadline of a working node,    after the nodes in turn; the last to      is sent
-//	          unless noteMiss spares it            answer comes first
+//	          unless noteMiss spares it            response comes first
 //	failing   silent, partitioned, or sent while   last; the first to end its back-off       is sent
 //	          the node is down                     comes first
 //	down      refused; the back-off is always 5 s  as one that is failing                    first asks for /readyz
 //
-// The exceptions: noteMiss can end or shorten back-offs, a node that stands out is not working again for an answer
+// The exceptions: noteMiss can end or shorten back-offs, a node that stands out is not working again for a response
 // to an old call (report), and a node that is down is not asked for /readyz if no other is left (begin).
 type chooser struct {
 	nodes []*node
@@ -40,11 +40,11 @@ const avoidFor, longestAvoid = 5 * time.Second, 5 * time.Minute
 
 // standing is what the chooser knows about a node. Nothing else uses it.
 type standing struct {
-	state      nodeState
-	backoff    holder.Outage
-	answeredAt int64 // in Unix nanoseconds
-	misses     int   // of deadlines (standsOut)
-	missedAt   time.Time
+	state       nodeState
+	backoff     holder.Outage
+	respondedAt int64 // in Unix nanoseconds
+	misses      int   // of deadlines (standsOut)
+	missedAt    time.Time
 	// overloadedUntil is when the Retry-After of its refusals ends (overload.go). It does not change the node's turn.
 	overloadedUntil time.Time
 }
@@ -63,7 +63,7 @@ type event int
 
 const (
 	sent           event = iota // the call's own request is about to leave
-	answered                    // with any status
+	responded                   // with any status
 	partitioned                 // the response says that the node cannot reach its peers
 	refused                     // a quick failure without a response, or the node is not ready
 	silent                      // any other failure without a response, such as a hang
@@ -73,7 +73,7 @@ const (
 // turn is one try at a node.
 type turn struct {
 	node        *node
-	answeredAt  int64 // that of the node, when it began
+	respondedAt int64 // that of the node, when it began
 	tests       bool  // it is the first after the node's back-off
 	lastResort  bool  // it began during the node's back-off
 	checksReady bool  // it should ask for /readyz first
@@ -102,7 +102,7 @@ func (ch *chooser) order(avoid string, now time.Time) []*node {
 			last = append(last, n)
 		}
 	}
-	slices.SortStableFunc(then, func(a, b *node) int { return cmp.Compare(b.answeredAt, a.answeredAt) })
+	slices.SortStableFunc(then, func(a, b *node) int { return cmp.Compare(b.respondedAt, a.respondedAt) })
 	slices.SortStableFunc(last, func(a, b *node) int { return cmp.Compare(a.backoff.Until.Load(), b.backoff.Until.Load()) })
 	begin := 1 + slices.IndexFunc(inTurn, func(n *node) bool { return n.base == avoid })
 	if begin == 0 && len(inTurn) > 0 {
@@ -128,8 +128,8 @@ func (ch *chooser) noteOverload(n *node, until time.Time) {
 	}
 }
 
-// mayHaveRoom reports whether n is neither overloaded nor in its back-off. An overloaded node may also be silent.
-func (ch *chooser) mayHaveRoom(n *node, now time.Time) bool {
+// mayHaveCapacity reports whether n is neither overloaded nor in its back-off. An overloaded node may also be silent.
+func (ch *chooser) mayHaveCapacity(n *node, now time.Time) bool {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
 	return !now.Before(n.overloadedUntil) && !n.avoided(now)
@@ -139,7 +139,7 @@ func (ch *chooser) mayHaveRoom(n *node, now time.Time) bool {
 func (ch *chooser) begin(n *node, now time.Time) turn {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
-	t := turn{node: n, answeredAt: n.answeredAt, lastResort: n.avoided(now)}
+	t := turn{node: n, respondedAt: n.respondedAt, lastResort: n.avoided(now)}
 	if t.tests = n.hasFailed() && !t.lastResort; t.tests {
 		n.backOff(now)
 		t.checksReady = n.state == down && ch.hasOtherThan(n, now) // otherwise n is the call's best chance, ready or not
@@ -161,9 +161,9 @@ func (ch *chooser) report(t turn, what event, now time.Time) {
 		if n.state == down {
 			n.state = failing
 		}
-	case answered:
-		n.answeredAt = now.UnixNano()
-		// A slow node that stands out still answers the patient calls from before its back-off. That proves nothing.
+	case responded:
+		n.respondedAt = now.UnixNano()
+		// A slow node that stands out still responds to the patient calls from before its back-off. That proves nothing.
 		if n.misses < manyMisses || !n.avoided(now) || t.tests || t.lastResort {
 			n.state = working
 			n.backoff.End()
@@ -182,7 +182,7 @@ func (ch *chooser) report(t turn, what event, now time.Time) {
 // noteMiss lets calls with a short deadline avoid a bad node. It takes 600 ms to recognise a hang, and a partitioned
 // node gives up after 1 s. A call with 500 ms learns only that the node is late, so that begins a back-off.
 // But a few calls are slow on every node, and avoiding a node for each would overload the rest. So a node that has
-// answered another call meanwhile is late only if it stands out.
+// responded to another call meanwhile is late only if it stands out.
 //
 // Without a quorum, every node is late. Their back-offs would grow to minutes, and then keep all calls at
 // one node, which may be one that still hangs. So if avoiding the late nodes does not help, their back-offs end:
@@ -196,7 +196,7 @@ func (ch *chooser) report(t turn, what event, now time.Time) {
 func (ch *chooser) noteMiss(t turn, now time.Time) {
 	n := t.node
 	switch standsOut := ch.standsOut(n, now); {
-	case n.answeredAt != t.answeredAt && !standsOut:
+	case n.respondedAt != t.respondedAt && !standsOut:
 		if !ch.hasOtherThan(n, now) {
 			ch.shortenBackoffs(now)
 		}
@@ -227,7 +227,7 @@ func (ch *chooser) shortenBackoffs(now time.Time) {
 const manyMisses, forgetMisses = 16, time.Minute
 
 // standsOut counts a miss of n, and reports whether n is worse than the other nodes that have their turn. It is
-// not enough that n answers other calls: so does a node that loads its keys, or whose disk hangs, while every read fails.
+// not enough that n responds to other calls: so does a node that loads its keys, or whose disk hangs, while every read fails.
 //
 //	misses of n1, n2, n3   2, 0, 3    nobody stands out
 //	                       2, 1, 3    all have missed one, so the counts begin again
@@ -360,7 +360,7 @@ func (n *node) heardSince(t time.Time) bool {
 //
 //	  0 s   the connection is refused or broken: the node is down
 //	180 s   503: it has started, and is loading its keys or catching up, so the call goes elsewhere
-//	185 s   200: the call is sent, and its answer ends the outage
+//	185 s   200: the call is sent, and its response ends the outage
 //
 // The call alone would not tell. Such a node passes a create on to the leader at once, but lets reads wait.
 //
@@ -371,7 +371,7 @@ func (n *node) heardSince(t time.Time) bool {
 // than quickFailure, and leave time for spareTries more like it. With a deadline of 150 ms, the limit is 30 ms.
 const quickFailure, spareTries = 100 * time.Millisecond, 4
 
-// refusedOrSilent returns the event of a try without an answer. ctx is that of the try.
+// refusedOrSilent returns the event of a try without a response. ctx is that of the try.
 func refusedOrSilent(ctx context.Context, failed *Error, took time.Duration) event {
 	deadline, _ := ctx.Deadline()
 	if ctx.Err() == nil && !errors.Is(failed, context.DeadlineExceeded) && took < min(quickFailure, time.Until(deadline)/spareTries) {
@@ -395,7 +395,7 @@ func (c *Client) checkReady(ctx context.Context, n *node) *Error {
 	}
 	defer resp.Body.Close()
 	if _, said := c.read(resp); said != nil && said.fromOnced && said.Status == http.StatusServiceUnavailable {
-		return unanswered("a node is not ready", errors.New(said.Detail), hadNoEffect)
+		return noResponse("a node is not ready", errors.New(said.Detail), hadNoEffect)
 	}
 	return nil
 }

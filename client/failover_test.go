@@ -116,7 +116,7 @@ func TestABurstOfFailuresIsOneOutage(t *testing.T) {
 func TestOneCallTriesAFrozenNodeAgain(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
-		frozen := serveBad(t, neverAnswers)
+		frozen := serveBad(t, neverResponds)
 		c := dial(t, []string{frozen.URL, serveBad(t, say(201, grant)).URL}, func(cfg *client.Config) { cfg.NodeTimeout = 300 * time.Millisecond })
 		now := time.Now()
 		c.SetClock(func() time.Time { return now })
@@ -142,8 +142,8 @@ func TestOneCallTriesAFrozenNodeAgain(t *testing.T) {
 	})
 }
 
-// TestANodeIsBackOnceItAnswers: its answer may be a refusal.
-func TestANodeIsBackOnceItAnswers(t *testing.T) {
+// TestANodeIsBackOnceItResponds: its response may be a refusal.
+func TestANodeIsBackOnceItResponds(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		var up atomic.Bool
@@ -168,7 +168,7 @@ func TestANodeIsBackOnceItAnswers(t *testing.T) {
 		up.Store(true)
 		now = now.Add(client.AvoidFor)
 		if n := claims(10); n != 5 {
-			t.Errorf("the node answered %d of 10 calls, want every second one", n)
+			t.Errorf("the node responded with %d of 10 calls, want every second one", n)
 		}
 	})
 }
@@ -178,7 +178,7 @@ func TestANodeIsBackOnceItAnswers(t *testing.T) {
 func TestASilentNodeIsNotWaitedForAsIfAnotherAttemptHeldTheKey(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
-		silent := serveBad(t, neverAnswers)
+		silent := serveBad(t, neverResponds)
 		c := dial(t, []string{nodeOf(t), silent.URL}, func(cfg *client.Config) { cfg.NodeTimeout = 200 * time.Millisecond })
 		began := time.Now()
 		for i := range 2 { // one of them begins at the silent node
@@ -361,7 +361,7 @@ func TestLateNodesArePreferredToOneThatIsKnownToBeBad(t *testing.T) {
 	}
 }
 
-func TestOfLateNodesTheLastToAnswerComesFirst(t *testing.T) {
+func TestOfLateNodesTheLastToRespondComesFirst(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const deadline = 150 * time.Millisecond
@@ -459,8 +459,8 @@ func TestANodeThatHasRecoveredIsNotAvoidedForOneSlowCall(t *testing.T) {
 	})
 }
 
-// Each answer would let further patient calls in, whose answers would end the next back-off.
-func TestAnAnswerFromBeforeItsBackOffDoesNotBringBackASlowNode(t *testing.T) {
+// Each response would let further patient calls in, whose responses would end the next back-off.
+func TestAResponseFromBeforeItsBackOffDoesNotBringBackASlowNode(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		c := newTrio(t, onlyWrites.except("/resources/patient", workingNode.after(3*time.Second)), workingNode, workingNode)
@@ -505,14 +505,14 @@ func TestOnlyANodeThatIsDownKeepsAShortPause(t *testing.T) {
 	works, ready, unready := say(201, grant), say(200, ""), say(503, `{"type":"urn:onced:unavailable","status":503}`)
 	closes := func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }
 	closesLate := func(w http.ResponseWriter, r *http.Request) { time.Sleep(120 * time.Millisecond); closes(w, r) }
-	refuses, hangs := phase{seconds: 200}, phase{200, neverAnswers, neverAnswers, 6, 6}
+	refuses, hangs := phase{seconds: 200}, phase{200, neverResponds, neverResponds, 6, 6}
 	used, avoided := phase{10, works, ready, 2, 6}, phase{10, works, ready, 0, 0}
 	for name, phases := range map[string][]phase{
 		"refuses":                  {refuses, used},
 		"refuses, and then loads":  {refuses, {60, works, unready, 0, 0}, used},
 		"its proxy drops /readyz":  {refuses, {10, works, closes, 2, 6}},
 		"its proxy sends a 503":    {refuses, {10, works, say(503, ""), 2, 6}},
-		"refuses, and then hangs":  {refuses, {200, neverAnswers, neverAnswers, 4, 4}, avoided},
+		"refuses, and then hangs":  {refuses, {200, neverResponds, neverResponds, 4, 4}, avoided},
 		"hangs, and restarts":      {hangs, {seconds: 5}, avoided},
 		"hangs, and then refuses":  {hangs, refuses, used},
 		"behind a TCP proxy":       {{200, closes, closes, 30, 40}, used},
@@ -520,7 +520,7 @@ func TestOnlyANodeThatIsDownKeepsAShortPause(t *testing.T) {
 		"its proxy hides /readyz":  {refuses, {10, works, http.NotFound, 2, 6}},
 		"hangs":                    {hangs, avoided},
 		"hangs after a restart":    {refuses, used, hangs, avoided},
-		"is ready, but calls hang": {{200, neverAnswers, ready, 6, 6}, avoided},
+		"is ready, but calls hang": {{200, neverResponds, ready, 6, 6}, avoided},
 		"is partitioned":           {{200, say(503, "", protocol.CutOffHeader+": true"), unready, 6, 6}, avoided},
 	} {
 		virtual.Run(t, name, func(t *testing.T) {

@@ -25,7 +25,7 @@ import (
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
-// bad is a node with wrong answers.
+// bad is a node with wrong responses.
 type bad struct {
 	*httptest.Server
 	asked atomic.Int64
@@ -44,7 +44,7 @@ func serveBad(t *testing.T, h http.HandlerFunc) *bad {
 	return b
 }
 
-// say returns a handler that answers with this status, headers ("Name: value") and body.
+// say returns a handler that responds with this status, headers ("Name: value") and body.
 func say(status int, body string, headers ...string) http.HandlerFunc {
 	return func(w http.ResponseWriter, _ *http.Request) {
 		for _, h := range headers {
@@ -74,7 +74,7 @@ func neverEnds(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-func neverAnswers(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }
+func neverResponds(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() }
 
 const (
 	grant       = `{"state":"claimed","fence":7,"attempt":1,"lease_expires_at":"2030-01-01T00:00:00Z","repeated":false}`
@@ -82,14 +82,14 @@ const (
 	overloaded  = `{"type":"urn:onced:overloaded","title":"t","status":503,"detail":"d","retryable":true}`
 )
 
-// unanswered are answers after which the client asks another node.
-var unanswered = map[string]struct {
+// failures are responses after which the client asks another node.
+var failures = map[string]struct {
 	h         http.HandlerFunc
 	ambiguous bool // the claim may have been granted
 }{
 	"it breaks off":             {breakOff, true},
 	"it aborts":                 {func(http.ResponseWriter, *http.Request) { panic(http.ErrAbortHandler) }, true},
-	"it never answers":          {neverAnswers, true},
+	"it never responds":         {neverResponds, true},
 	"its body never ends":       {neverEnds, true},
 	"no JSON":                   {say(201, "<html>"), true},
 	"JSON cut short":            {say(201, grant[:40]), true},
@@ -111,7 +111,7 @@ var unanswered = map[string]struct {
 
 func TestAnotherNodeIsAsked(t *testing.T) {
 	t.Parallel()
-	for name, tt := range unanswered {
+	for name, tt := range failures {
 		virtual.Run(t, name, func(t *testing.T) {
 			first, second := serveBad(t, tt.h), serveBad(t, say(201, grant))
 			c := dial(t, []string{second.URL, first.URL}, func(cfg *client.Config) {
@@ -134,9 +134,9 @@ func TestAnotherNodeIsAsked(t *testing.T) {
 	}
 }
 
-func TestWhereNoNodeAnswersTheErrorSaysSo(t *testing.T) {
+func TestWhereNoNodeRespondsTheErrorSaysSo(t *testing.T) {
 	t.Parallel()
-	for name, tt := range unanswered {
+	for name, tt := range failures {
 		virtual.Run(t, name, func(t *testing.T) {
 			b := serveBad(t, tt.h)
 			c := dial(t, []string{b.URL}, func(cfg *client.Config) {
@@ -157,7 +157,7 @@ func TestWhereNoNodeAnswersTheErrorSaysSo(t *testing.T) {
 	}
 }
 
-func TestOneAnswerIsFinal(t *testing.T) {
+func TestOneResponseIsFinal(t *testing.T) {
 	t.Parallel()
 	problem := func(slug string, status int, more string) http.HandlerFunc {
 		return say(status, fmt.Sprintf(`{"type":"urn:onced:%s","title":"t","status":%d,"detail":"d","retryable":false%s}`, slug, status, more), "Content-Type: application/problem+json")
@@ -264,7 +264,7 @@ func TestAWaitThatDoesNotFitIsNotBegun(t *testing.T) {
 func TestTheContextEndsACall(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
-		b := serveBad(t, neverAnswers)
+		b := serveBad(t, neverResponds)
 		c := dial(t, []string{b.URL})
 		ctx, cancel := context.WithCancel(context.Background())
 		go func() {
@@ -285,7 +285,7 @@ func TestTheContextEndsACall(t *testing.T) {
 	})
 }
 
-// TestAResendIsTheSameAttempt loses the first answer of a real node. The second try must get the
+// TestAResendIsTheSameAttempt loses the first response of a real node. The second try must get the
 // same grant.
 func TestAResendIsTheSameAttempt(t *testing.T) {
 	t.Parallel()
@@ -315,12 +315,12 @@ func TestAResendIsTheSameAttempt(t *testing.T) {
 				c.ok("resolve", err)
 				return
 			}
-			c.completed(key, claim.Fence, response(200, "x"))
+			c.completed(key, claim.Fence, responseWith(200, "x"))
 		})
 	}
 }
 
-// cutOnce is a proxy for a node, which cuts off the first answer to a call.
+// cutOnce is a proxy for a node, which cuts off the first response to a call.
 func cutOnce(t *testing.T, target *url.URL, call string) *httptest.Server {
 	var once sync.Once
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -489,21 +489,21 @@ func TestANodeIsTrustedByRootCAs(t *testing.T) {
 
 func TestConfigurationsThatAreRefused(t *testing.T) {
 	for name, cfg := range map[string]client.Config{
-		"no nodes":          {},
-		"no port":           {Nodes: []string{"127.0.0.1"}},
-		"another scheme":    {Nodes: []string{"ftp://h"}},
-		"no host":           {Nodes: []string{"http://"}},
-		"a query":           {Nodes: []string{"http://h?x"}},
-		"a password":        {Nodes: []string{"http://u:p@h"}},
-		"no URL":            {Nodes: []string{"http://h:x"}},
-		"one of two":        {Nodes: []string{"http://h", ""}},
-		"a negative time":   {Nodes: []string{"http://h"}, Timeout: -1},
-		"a token in lines":  {Nodes: []string{"http://h"}, Token: "a\nb"},
-		"two tokens":        {Nodes: []string{"http://h"}, Token: "a", TokenFile: "token"},
-		"no token file":     {Nodes: []string{"http://h"}, TokenFile: "/nowhere/token"},
-		"an empty token":    {Nodes: []string{"http://h"}, TokenFile: os.DevNull},
-		"roots for nobody":  {Nodes: []string{"https://h"}, RootCAs: x509.NewCertPool(), HTTPClient: &http.Client{}},
-		"a negative answer": {Nodes: []string{"http://h"}, MaxResponseBytes: -1},
+		"no nodes":            {},
+		"no port":             {Nodes: []string{"127.0.0.1"}},
+		"another scheme":      {Nodes: []string{"ftp://h"}},
+		"no host":             {Nodes: []string{"http://"}},
+		"a query":             {Nodes: []string{"http://h?x"}},
+		"a password":          {Nodes: []string{"http://u:p@h"}},
+		"no URL":              {Nodes: []string{"http://h:x"}},
+		"one of two":          {Nodes: []string{"http://h", ""}},
+		"a negative time":     {Nodes: []string{"http://h"}, Timeout: -1},
+		"a token in lines":    {Nodes: []string{"http://h"}, Token: "a\nb"},
+		"two tokens":          {Nodes: []string{"http://h"}, Token: "a", TokenFile: "token"},
+		"no token file":       {Nodes: []string{"http://h"}, TokenFile: "/nowhere/token"},
+		"an empty token":      {Nodes: []string{"http://h"}, TokenFile: os.DevNull},
+		"roots for nobody":    {Nodes: []string{"https://h"}, RootCAs: x509.NewCertPool(), HTTPClient: &http.Client{}},
+		"a negative response": {Nodes: []string{"http://h"}, MaxResponseBytes: -1},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c, err := client.New(cfg)

@@ -111,7 +111,7 @@ func TestTheErrorIsWhatANodeLastSaid(t *testing.T) {
 func TestTheErrorNamesAProxysStatusAfterASilentLastTry(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
-		c := dial(t, []string{serveBad(t, say(502, "")).URL, serveBad(t, neverAnswers).URL}, func(cfg *client.Config) { cfg.Timeout = time.Second })
+		c := dial(t, []string{serveBad(t, say(502, "")).URL, serveBad(t, neverResponds).URL}, func(cfg *client.Config) { cfg.Timeout = time.Second })
 		c.BeginAtFirstNode()
 		if _, err := c.GetResource(t.Context(), "r"); !errors.Is(err, context.DeadlineExceeded) || !strings.Contains(err.Error(), "(502)") {
 			t.Errorf("the error is %v", err)

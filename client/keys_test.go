@@ -19,7 +19,7 @@ import (
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
-// caller makes calls, and fails the test if an answer is not as expected.
+// caller makes calls, and fails the test if a response is not as expected.
 type caller struct {
 	t   *testing.T
 	ctx context.Context
@@ -64,7 +64,7 @@ func (c *caller) ok(what string, err error) {
 	}
 }
 
-func response(status int, body string) *client.Response {
+func responseWith(status int, body string) *client.Response {
 	return &client.Response{Status: status, Body: []byte(body)}
 }
 
@@ -94,7 +94,7 @@ func TestAClaimIsCompletedAndReplayed(t *testing.T) {
 	}
 	_, err = c.c.Claim(c.ctx, "life", client.ClaimOptions{Fingerprint: "g"})
 	c.refused("another request", err, client.ErrKeyReused)
-	_, err = c.c.Complete(c.ctx, "life", claim.Fence, response(200, "other"))
+	_, err = c.c.Complete(c.ctx, "life", claim.Fence, responseWith(200, "other"))
 	c.refused("another response", err, client.ErrStaleFence)
 }
 
@@ -171,7 +171,7 @@ func TestAClaimThatWaitsGetsTheRecord(t *testing.T) {
 			got <- result
 		}()
 		time.Sleep(time.Second) // the other claim waits meanwhile
-		c.completed("wait", claim.Fence, response(200, "x"))
+		c.completed("wait", claim.Fence, responseWith(200, "x"))
 		if result := <-got; result == nil || result.Record == nil || string(result.Record.Response.Body) != "x" {
 			t.Errorf("the waiter got %+v", result)
 		}
@@ -227,11 +227,11 @@ func TestWritesAreFenced(t *testing.T) {
 	claim := c.granted("fenced", client.ClaimOptions{})
 	_, err = c.c.Renew(c.ctx, "fenced", old.Fence, 0)
 	c.refused("renew", err, client.ErrStaleFence)
-	_, err = c.c.Complete(c.ctx, "fenced", old.Fence, response(200, ""))
+	_, err = c.c.Complete(c.ctx, "fenced", old.Fence, responseWith(200, ""))
 	c.refused("complete", err, client.ErrStaleFence)
 	_, err = c.c.Fail(c.ctx, "fenced", old.Fence)
 	c.refused("fail", err, client.ErrStaleFence)
-	c.completed("fenced", claim.Fence, response(200, ""))
+	c.completed("fenced", claim.Fence, responseWith(200, ""))
 }
 
 func TestAnUnknownOutcomeIsResolved(t *testing.T) {
@@ -252,7 +252,7 @@ func TestAnUnknownOutcomeIsResolved(t *testing.T) {
 	claim = c.granted("unknown", block)
 	_, err = c.c.Fail(c.ctx, "unknown", claim.Fence)
 	c.ok("fail", err)
-	record, err = c.c.Resolve(c.ctx, "unknown", client.Resolution{Fence: claim.Fence, Response: response(200, "by hand")})
+	record, err = c.c.Resolve(c.ctx, "unknown", client.Resolution{Fence: claim.Fence, Response: responseWith(200, "by hand")})
 	if err != nil || record.State != client.Completed || string(record.Response.Body) != "by hand" {
 		t.Fatalf("resolve: %+v, %v", record, err)
 	}
@@ -274,7 +274,7 @@ func TestKeysAreListed(t *testing.T) {
 	for i := range 5 {
 		claim := c.granted(fmt.Sprintf("list-%d", i), client.ClaimOptions{})
 		if i%2 == 0 {
-			c.completed(claim.Key, claim.Fence, response(200, "x"))
+			c.completed(claim.Key, claim.Fence, responseWith(200, "x"))
 		}
 	}
 	var keys []string
@@ -312,13 +312,13 @@ func TestArgumentsThatAreRefused(t *testing.T) {
 	claim := c.granted("args", client.ClaimOptions{})
 	_, err = c.c.Complete(c.ctx, "args", claim.Fence, &client.Response{Status: 200, Header: http.Header{"Link": {"\xff"}}})
 	c.refused("a header that is not UTF-8", err, client.ErrBadRequest)
-	_, err = c.c.Complete(c.ctx, "args", claim.Fence, response(99, ""))
+	_, err = c.c.Complete(c.ctx, "args", claim.Fence, responseWith(99, ""))
 	c.refused("a status", err, client.ErrBadRequest)
-	_, err = c.c.Complete(c.ctx, "args", claim.Fence, response(200, strings.Repeat("x", 2<<20)))
+	_, err = c.c.Complete(c.ctx, "args", claim.Fence, responseWith(200, strings.Repeat("x", 2<<20)))
 	c.refused("a large response", err, client.ErrTooLarge)
 	_, err = c.c.Complete(c.ctx, "args", claim.Fence, nil)
 	c.refused("no response", err, client.ErrBadRequest)
-	c.completed("args", claim.Fence, response(200, "x"))
+	c.completed("args", claim.Fence, responseWith(200, "x"))
 }
 
 // TestCallsGoOnWhenANodeDies claims and completes keys while the nodes are paused or killed in
@@ -352,7 +352,7 @@ func TestCallsGoOnWhenANodeDies(t *testing.T) {
 					t.Errorf("fence %d was granted twice", result.Claim.Fence)
 				}
 				fences.Add(1)
-				if _, err := c.Complete(ctx, key, result.Claim.Fence, response(200, key)); err != nil {
+				if _, err := c.Complete(ctx, key, result.Claim.Fence, responseWith(200, key)); err != nil {
 					t.Errorf("complete %s: %v", key, err)
 					return
 				}

@@ -16,14 +16,14 @@ import (
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
-// between returns a client of the test's node. The answer to a call, such as "claim", is lost
+// between returns a client of the test's node. The response to a call, such as "claim", is lost
 // unless pass returns true.
 func between(t *testing.T, pass func(call string) bool) *client.Client {
 	t.Helper()
 	proxy := proxyToNode(t)
 	proxy.ModifyResponse = func(resp *http.Response) error {
 		if !pass(path.Base(resp.Request.URL.Path)) {
-			return errors.New("the answer is lost")
+			return errors.New("the response is lost")
 		}
 		return nil
 	}
@@ -89,21 +89,21 @@ func awaitUnknown(t *testing.T, key string) {
 	})
 }
 
-// TestAClaimThatExpiresOnItsWayIsReleased: no node answers until the lease has expired.
+// TestAClaimThatExpiresOnItsWayIsReleased: no node responds until the lease has expired.
 func TestAClaimThatExpiresOnItsWayIsReleased(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		once := newOnce()
 		c := before(t, func(call string, pass func()) bool {
-			answers := true
+			responses := true
 			if call == "claim" {
 				once(func() {
 					pass()
 					awaitUnknown(t, "on-its-way")
-					answers = false
+					responses = false
 				})
 			}
-			return answers
+			return responses
 		})
 		charge := func(context.Context, client.Claim) (string, error) { return "charged", nil }
 		if got, err := client.Do(patient(t), c, "on-its-way", charge, client.DoOptions{Lease: 3 * time.Second}); got != "charged" || err != nil {
@@ -133,7 +133,7 @@ func TestRetriesGoOnWhileTheHandlerMayStillRun(t *testing.T) {
 			t.Fatalf("the handler has not run: %+v", g)
 		}
 		if g := s.post("outlives", "a").refused(409, client.ErrOutcomeUnknown).has("Retry-After", "1"); !strings.Contains(g.body, `"retryable":true`) {
-			t.Errorf("the answer is %s", g.body)
+			t.Errorf("the response is %s", g.body)
 		}
 		letEnd()
 		(<-first).is(201, "order a", false)

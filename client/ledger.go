@@ -44,7 +44,7 @@ type Ledger struct {
 // change, such as one with an unexported field that is set, is refused before the charge. To leave a
 // field out, tag it json:"-".
 //
-// An error or a panic of either is answered with 408, and the gateway runs an outcome check. A
+// An error or a panic of either gets 408, and the gateway runs an outcome check. A
 // charge that the provider refuses is no error: return it as a Result, and have Book respond with 402.
 type Work[In, Result any] struct {
 	// Charge does the part outside the database. operation is the id of the request. Charge may be

@@ -57,7 +57,7 @@ func TestARetryIsReplayed(t *testing.T) {
 	})
 }
 
-func TestWhatIsReplayedIsWhatWasAnswered(t *testing.T) {
+func TestWhatIsReplayedIsWhatWasSent(t *testing.T) {
 	tests := map[string]struct {
 		h      http.HandlerFunc
 		status int
@@ -267,7 +267,7 @@ func (s *service) connect(request string) net.Conn {
 	return conn
 }
 
-// sendRaw sends bytes, ends the sending side, and reads the answer.
+// sendRaw sends bytes, ends the sending side, and reads the response.
 func (s *service) sendRaw(request string) *got {
 	s.t.Helper()
 	conn := s.connect(request)
@@ -299,7 +299,7 @@ func TestABodyThatIsTooSlowMayBeSentAgain(t *testing.T) {
 		}
 		req.Header.Set("Idempotency-Key", "slow")
 		if g := s.do(req).refused(408, client.ErrRequestTimeout); !strings.Contains(g.body, `"retryable":true`) {
-			t.Errorf("the answer is %s", g.body)
+			t.Errorf("the response is %s", g.body)
 		}
 		s.post("slow", "a").is(201, "order a", false)
 		s.ran(1)
@@ -393,7 +393,7 @@ func TestOneRunOfManyClients(t *testing.T) {
 			wg.Go(func() {
 				g := s.post("many", "a", "Prefer: wait=30")
 				if g.status != 201 || g.body != "order a" || g.header.Get("Preference-Applied") != "wait=30" {
-					t.Errorf("the answer is %d %q %v, %v", g.status, g.body, g.err, g.header)
+					t.Errorf("the response is %d %q %v, %v", g.status, g.body, g.err, g.header)
 				}
 				mu.Lock()
 				defer mu.Unlock()
@@ -411,7 +411,7 @@ func TestOneRunOfManyClients(t *testing.T) {
 		release()
 		wg.Wait()
 		if runs := one.runs.Load() + two.runs.Load(); runs != 1 || first != 1 {
-			t.Errorf("it ran %d times, and %d answers are not replays", runs, first)
+			t.Errorf("it ran %d times, and %d responds are not replays", runs, first)
 		}
 	})
 }

@@ -24,8 +24,8 @@ import (
 
 func TestARunThatBreaksOffIsUnknown(t *testing.T) {
 	for name, h := range map[string]http.HandlerFunc{
-		"a panic":           func(http.ResponseWriter, *http.Request) { panic("oh") },
-		"a panic in answer": func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "done"); panic("oh") },
+		"a panic":             func(http.ResponseWriter, *http.Request) { panic("oh") },
+		"a panic in response": func(w http.ResponseWriter, _ *http.Request) { io.WriteString(w, "done"); panic("oh") },
 		"a panic before a stream": func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Content-Type", "text/event-stream")
 			panic("oh")
@@ -82,13 +82,13 @@ func TestAHandlerOutOfTime(t *testing.T) {
 		s.post("late-returns", "a").refused(409, client.ErrOutcomeUnknown)
 		s.ran(1)
 	})
-	virtual.Run(t, "that answers", func(t *testing.T) {
+	virtual.Run(t, "that responds", func(t *testing.T) {
 		s := serve(t, func(w http.ResponseWriter, r *http.Request) {
 			<-r.Context().Done()
 			http.Error(w, "late", http.StatusServiceUnavailable)
 		}, limit)
-		s.post("late-answers", "a").refused(504, client.ErrOutcomeUnknown)
-		s.post("late-answers", "a").refused(409, client.ErrOutcomeUnknown)
+		s.post("late-responds", "a").refused(504, client.ErrOutcomeUnknown)
+		s.post("late-responds", "a").refused(409, client.ErrOutcomeUnknown)
 		s.ran(1)
 	})
 	virtual.Run(t, "with a large response", func(t *testing.T) {
@@ -109,18 +109,18 @@ func TestAHandlerOutOfTime(t *testing.T) {
 			_, err := io.WriteString(w, "too late")
 			ended <- err
 		}, limit)
-		// The client gets its answer while the handler is still running.
+		// The client gets its response while the handler is still running.
 		s.post("late-goes-on", "a").refused(504, client.ErrOutcomeUnknown)
 		s.post("late-goes-on", "a").refused(409, client.ErrOutcomeUnknown)
 		release()
 		if err := <-ended; err == nil {
-			t.Error("the late answer was taken")
+			t.Error("the late response was taken")
 		}
 		s.ran(1)
 	})
 }
 
-func TestAnAnswerAfterWhichARetryRuns(t *testing.T) {
+func TestAResponseAfterWhichARetryRuns(t *testing.T) {
 	for name, c := range map[string]struct {
 		status int
 		after  string // Retry-After
@@ -151,7 +151,7 @@ func TestAnAnswerAfterWhichARetryRuns(t *testing.T) {
 	}
 }
 
-func TestAnAnswerThatIsFinalBecauseTheServiceSaysSo(t *testing.T) {
+func TestAResponseThatIsFinalBecauseTheServiceSaysSo(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		for _, status := range []int{429, 500} {
 			s := serve(t, func(w http.ResponseWriter, _ *http.Request) { http.Error(w, "no", status) }, func(c *client.MiddlewareConfig) {
@@ -165,7 +165,7 @@ func TestAnAnswerThatIsFinalBecauseTheServiceSaysSo(t *testing.T) {
 	})
 }
 
-// TestARequestTimeoutIsUnknown answers 408, once with a short body and once with a long one.
+// TestARequestTimeoutIsUnknown responds with 408, once with a short body and once with a long one.
 func TestARequestTimeoutIsUnknown(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		for name, body := range map[string]string{"brief": "too slow", "long": strings.Repeat("too slow ", 100)} {
@@ -178,8 +178,8 @@ func TestARequestTimeoutIsUnknown(t *testing.T) {
 	})
 }
 
-// Nothing was done, however long the answer is.
-func TestALongAnswerThatNothingWasDone(t *testing.T) {
+// Nothing was done, however long the response is.
+func TestALongResponseThatNothingWasDone(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		var s *service
 		s = serve(t, func(w http.ResponseWriter, r *http.Request) {
@@ -197,7 +197,7 @@ func TestALongAnswerThatNothingWasDone(t *testing.T) {
 }
 
 // The key becomes free only after the handler has returned, and not if the handler breaks off.
-func TestALongAnswerThatNothingWasDoneAndAPanic(t *testing.T) {
+func TestALongResponseThatNothingWasDoneAndAPanic(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		var s *service
 		s = serve(t, func(w http.ResponseWriter, r *http.Request) {
@@ -210,7 +210,7 @@ func TestALongAnswerThatNothingWasDoneAndAPanic(t *testing.T) {
 			panic("after all")
 		}, func(c *client.MiddlewareConfig) { c.MaxResponse = 100 })
 		if g := s.post("declined-first", "a"); g.err == nil {
-			t.Errorf("the client saw a whole answer: %+v", g)
+			t.Errorf("the client saw a whole response: %+v", g)
 		}
 		s.post("declined-first", "a").refused(409, client.ErrOutcomeUnknown)
 		s.ran(1)
@@ -255,7 +255,7 @@ func TestAResponseThatIsNotKept(t *testing.T) {
 			}
 			again := s.post(key, "a").refused(410, client.ErrResponseNotKept).has("Idempotent-Replayed", "")
 			if !strings.Contains(again.body, `"original_status":`+strconv.Itoa(tt.status)) {
-				t.Errorf("the answer is %s", again.body)
+				t.Errorf("the response is %s", again.body)
 			}
 			s.ran(1)
 		})
@@ -296,7 +296,7 @@ func TestAStreamThatBreaksOff(t *testing.T) {
 			panic("oh")
 		})
 		if g := s.post("stream", "a"); g.status != 200 || g.err == nil {
-			t.Errorf("the client saw a whole answer: %+v", g)
+			t.Errorf("the client saw a whole response: %+v", g)
 		}
 		s.post("stream", "a").refused(410, client.ErrResponseNotKept)
 		s.ran(1)
@@ -329,9 +329,9 @@ func TestTheWriterHidesTheRealOne(t *testing.T) {
 	})
 }
 
-// TestAFencedOutcomeIsNotAnswered removes the record while the handler runs, so that its outcome no
+// TestAFencedOutcomeGetsNoResponse removes the record while the handler runs, so that its outcome no
 // longer belongs to the key.
-func TestAFencedOutcomeIsNotAnswered(t *testing.T) {
+func TestAFencedOutcomeGetsNoResponse(t *testing.T) {
 	for name, write := range map[string]func(http.ResponseWriter){
 		"completed":  func(w http.ResponseWriter) { io.WriteString(w, "2xx") },
 		"not kept":   func(w http.ResponseWriter) { io.WriteString(w, strings.Repeat("x", 600<<10)) },
@@ -365,15 +365,15 @@ func TestAnOutcomeThatCannotBeCommitted(t *testing.T) {
 		// Without a cluster nothing runs.
 		g := s.post("other", "a").refused(503, client.ErrUnavailable)
 		if g.header.Get("Retry-After") == "" || strings.Contains(g.body, "127.0.0.1") {
-			t.Errorf("the answer is %v %s", g.header, g.body)
+			t.Errorf("the response is %v %s", g.header, g.body)
 		}
 		s.ran(1)
 	})
 }
 
-// TestAnAnswerIsRecordedOnceTheClusterIsBack stops the majority just when the work is done, for
+// TestAResponseIsRecordedOnceTheClusterIsBack stops the majority just when the work is done, for
 // longer than the client tries.
-func TestAnAnswerIsRecordedOnceTheClusterIsBack(t *testing.T) {
+func TestAResponseIsRecordedOnceTheClusterIsBack(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		var down atomic.Bool
@@ -388,7 +388,7 @@ func TestAnAnswerIsRecordedOnceTheClusterIsBack(t *testing.T) {
 		c := dial(t, []string{node.URL}, func(cfg *client.Config) { cfg.Timeout = 300 * time.Millisecond })
 		s := serveOn(t, c, func(w http.ResponseWriter, r *http.Request) { down.Store(true); created(w, r) })
 		if g := s.post("outage", "a").refused(504, client.ErrOutcomeUnknown).has("Retry-After", "1"); !strings.Contains(g.body, `"retryable":true`) {
-			t.Errorf("the answer is %s", g.body)
+			t.Errorf("the response is %s", g.body)
 		}
 		down.Store(false)
 		charge := func(context.Context, client.Claim) (string, error) { down.Store(true); return "charged", nil }
@@ -404,14 +404,14 @@ func TestAnAnswerIsRecordedOnceTheClusterIsBack(t *testing.T) {
 	})
 }
 
-// TestAClaimThatWasNotLearntOfIsGivenBack loses every answer to a claim until the client gives up.
+// TestAClaimThatWasNotLearntOfIsGivenBack loses every response to a claim until the client gives up.
 func TestAClaimThatWasNotLearntOfIsGivenBack(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
-		var answering atomic.Bool
+		var responding atomic.Bool
 		var lost atomic.Int64
 		s := serveOn(t, between(t, func(call string) bool {
-			if call != "claim" || answering.Load() {
+			if call != "claim" || responding.Load() {
 				return true
 			}
 			lost.Add(1)
@@ -423,7 +423,7 @@ func TestAClaimThatWasNotLearntOfIsGivenBack(t *testing.T) {
 		if lost.Load() == 0 {
 			t.Fatal("no response to a claim was lost")
 		}
-		answering.Store(true)
+		responding.Store(true)
 		// If the claim was not released, this would fail until the lease expires, and find the key
 		// blocked after that.
 		s.post("back", "a", "Prefer: wait=30").is(201, "order a", false)
@@ -440,15 +440,15 @@ func TestTheLeaderDiesWhileHandlersRun(t *testing.T) {
 		<-killed
 		created(w, r)
 	}, func(cfg *client.MiddlewareConfig) { cfg.Lease, cfg.ClaimTimeout = time.Hour, patience })
-	answers := make(chan *got, 8)
+	responses := make(chan *got, 8)
 	for i := range 8 {
-		go func() { answers <- s.post("dies-"+strconv.Itoa(i), "a") }()
+		go func() { responses <- s.post("dies-"+strconv.Itoa(i), "a") }()
 	}
 	eventually.True(t, "eight runs", func() bool { return s.runs.Load() == 8 })
 	nodes[leader(t, nodes)].Kill()
 	goOn()
 	for range 8 {
-		(<-answers).is(201, "order a", false)
+		(<-responses).is(201, "order a", false)
 	}
 	for i := range 8 {
 		s.post("dies-"+strconv.Itoa(i), "a").is(201, "order a", true)

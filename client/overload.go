@@ -11,7 +11,7 @@ import (
 
 // An overloaded node refuses new keys, with a Retry-After of 2 s or more. A refusal costs it almost half as much
 // as a create, so a call that went round the nodes would keep them overloaded. A refused call therefore moves on
-// at once only to a node that may have room. Before it asks any other node, it waits for Retry-After:
+// at once only to a node that may have capacity. Before it asks any other node, it waits for Retry-After:
 //
 //	0 s   n1 refuses call A for 5 s. A moves on to n2, which stores it
 //	1 s   n2 refuses call B for 8 s. B moves on to n3, which refuses it for 4 s
@@ -43,7 +43,7 @@ func (h *holds) hold(n *node, until time.Time) {
 	h.notBefore[n] = until
 }
 
-// yield follows the refusal of the node order[i]. It moves the nodes that may have room up behind that one, and holds the others.
+// yield follows the refusal of the node order[i]. It moves the nodes that may have capacity up behind that one, and holds the others.
 func (c *Client) yield(ctx context.Context, h *holds, order []*node, i int, retryAfter time.Duration) {
 	now, refuser := c.now(), order[i]
 	c.chooser.noteOverload(refuser, now.Add(retryAfter))
@@ -54,7 +54,7 @@ func (c *Client) yield(ctx context.Context, h *holds, order []*node, i int, retr
 	until := now.Add(c.overloadPause(retryAfter, deadline.Sub(now), h.waited))
 	var open, held []*node
 	for _, n := range slices.Concat(order[i+1:], order[:i+1]) {
-		if slices.Contains(h.refusedBy, n) || !c.chooser.mayHaveRoom(n, now) {
+		if slices.Contains(h.refusedBy, n) || !c.chooser.mayHaveCapacity(n, now) {
 			held = append(held, n)
 			h.hold(n, until)
 		} else {
@@ -67,11 +67,11 @@ func (c *Client) yield(ctx context.Context, h *holds, order []*node, i int, retr
 	}
 }
 
-// overloadPause returns how long a refused call waits, if its deadline is left away. A try needs answerMargin: one that
+// overloadPause returns how long a refused call waits, if its deadline is left away. A try needs responseMargin: one that
 // is cut off can block its key. If Retry-After leaves less, a call that has not waited yet still gets one retry, as the
 // overload may be a short burst. With 10 s left and a Retry-After of 12 s, that comes after 4.5 to 9 s. Otherwise the call ends.
 func (c *Client) overloadPause(retryAfter, left time.Duration, waited bool) time.Duration {
-	switch left -= answerMargin; {
+	switch left -= responseMargin; {
 	case retryAfter <= left:
 		return retryAfter
 	case waited || left < shortestOverload:
@@ -121,7 +121,7 @@ type slots struct {
 	lanes [laneCount]chan struct{}
 	spare chan struct{}
 	// backlog is the bytes of the bodies in flight. A large one that took less than a second shows that the line
-	// has room, and is subtracted for the next second: after 50 MB of those, 52 MB may be in flight.
+	// has capacity, and is subtracted for the next second: after 50 MB of those, 52 MB may be in flight.
 	backlog [laneCount]atomic.Int64
 	slowest atomic.Int64 // the longest duration of a recent call on resources; each call takes a 16th off it
 }
@@ -131,7 +131,7 @@ func newSlots(perLane, spare int) *slots {
 	for i := range s.lanes {
 		s.lanes[i] = make(chan struct{}, perLane)
 	}
-	s.slowest.Store(int64(answerMargin))
+	s.slowest.Store(int64(responseMargin))
 	return s
 }
 
@@ -141,9 +141,9 @@ func newSlots(perLane, spare int) *slots {
 func (l lane) margin(timeout, slowest time.Duration) time.Duration {
 	switch l {
 	case resourceLane:
-		return min(answerMargin, timeout/2, timeout/10+4*slowest)
+		return min(responseMargin, timeout/2, timeout/10+4*slowest)
 	case claimLane:
-		return min(answerMargin, timeout/2)
+		return min(responseMargin, timeout/2)
 	}
 	return 0
 }
@@ -216,7 +216,7 @@ func (s *slots) take(ctx context.Context, l lane, bodySize int64) (free func()) 
 	}
 }
 
-// errNeedsSlot ends a try that has sent nothing, as it has neither a slot nor room on a link.
+// errNeedsSlot ends a try that has sent nothing, as it has neither a slot nor capacity on a link.
 var errNeedsSlot = new(Error)
 
 func (c *Client) lacksSlot(q *request) bool { return c.ownsConnections && q.free == nil }
@@ -274,7 +274,7 @@ func (c *Client) notSent(ctx context.Context) *Error {
 	if earlier := c.lastFailure.Load(); earlier != nil {
 		why = " (an earlier call got: " + *earlier + ")"
 	}
-	e := unanswered("the call was not sent, because too many calls were waiting"+why, nil, hadNoEffect)
+	e := noResponse("the call was not sent, because too many calls were waiting"+why, nil, hadNoEffect)
 	e.causes = []error{cmp.Or(ctx.Err(), context.DeadlineExceeded), cmp.Or(causeOf(ctx), context.DeadlineExceeded)}
 	return e
 }

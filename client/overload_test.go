@@ -56,7 +56,7 @@ func TestAnOverloadedClusterGetsOneTryPerRetryAfter(t *testing.T) {
 	})
 }
 
-func TestARefusedCallMovesOnToANodeWithRoom(t *testing.T) {
+func TestARefusedCallMovesOnToANodeWithCapacity(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		c := dial(t, []string{refusing(t, 10).URL, refusing(t, 10).URL, virtual.Addr(t), refusing(t, 10).URL, serveBad(t, say(201, grant)).URL})
 		for range 10 {
@@ -403,7 +403,7 @@ func TestRenewalsAndOutcomesPassNewWork(t *testing.T) {
 	})
 }
 
-func TestTheReleaseOfAnUnansweredClaimPassesNewWork(t *testing.T) {
+func TestTheReleaseOfAClaimWithoutAResponsePassesNewWork(t *testing.T) {
 	withOneSlot(t, map[string]time.Duration{"/v1/keys/job/claim": 2 * time.Second, "/v1/keys/slow/claim": 20 * time.Second}, func(t *testing.T, n *narrow) {
 		ctx, cancel := context.WithTimeout(n.ctx, time.Second)
 		defer cancel()
@@ -506,7 +506,7 @@ func TestAHungNodeBehindABalancerDelaysNoOtherCall(t *testing.T) {
 
 func TestQueuedCallsAvoidANodeThatHasFailedMeanwhile(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
-		c := dial(t, []string{nodeOf(t), virtual.NewServer(t, http.HandlerFunc(neverAnswers)).URL})
+		c := dial(t, []string{nodeOf(t), virtual.NewServer(t, http.HandlerFunc(neverResponds)).URL})
 		c.SetSlots(1, 0)
 		began := time.Now()
 		var all sync.WaitGroup

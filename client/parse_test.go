@@ -73,8 +73,8 @@ func FuzzCreated(f *testing.F) {
 	})
 }
 
-// FuzzAnswers: any answer of a node is parsed, or is an error. What was parsed can be sent back.
-func FuzzAnswers(f *testing.F) {
+// FuzzResponses: any response of a node is parsed, or is an error. What was parsed can be sent back.
+func FuzzResponses(f *testing.F) {
 	f.Add(200, []byte(`{"key":"k","state":"completed","fence":1,"attempt":1,"response":{"status":200,"headers":{"a":["b"]},"body_base64":"AA=="}}`))
 	f.Add(200, []byte(`{"key":"k","state":"unknown","fence":1,"attempt":1,"expires_at":"2030-01-01T00:00:00Z"}`))
 	f.Add(201, []byte(`{"state":"claimed","fence":7,"attempt":1,"lease_expires_at":"2030-01-01T00:00:00Z"}`))

@@ -58,7 +58,7 @@ type Record struct {
 	SameLater []SameRequest
 }
 
-// Response is the answer to the request of a key.
+// Response is the response to the request of a key.
 type Response struct {
 	// Status is 200 to 599.
 	Status int
@@ -220,10 +220,10 @@ func notKept(status int) *Response {
 	return &Response{Status: http.StatusInternalServerError, Header: http.Header{"Content-Type": {protocol.ProblemMedia}}, Body: protocol.NotKept(status, "").ForCallers().JSON()}
 }
 
-// answer returns the recorded answer. A response that could not be kept may be recorded as the
+// replay returns the recorded response. A response that could not be kept may be recorded as the
 // problem response-not-kept: by notKept with status 500, and by clients up to release 0.3.0 with 410.
-// answer turns such a problem back into the original status, with a dropped body.
-func (r *ClaimResult) answer() *protocol.Response {
+// replay turns such a problem back into the original status, with a dropped body.
+func (r *ClaimResult) replay() *protocol.Response {
 	response := r.Record.Response
 	a := &protocol.Response{Status: response.Status, Header: response.Header, Body: response.Body, Dropped: response.BodyDropped, Digest: response.Digest, Left: r.Remaining, Replayed: r.replayed}
 	mayBeNotKept := (a.Status == http.StatusGone || a.Status == http.StatusInternalServerError) && a.Header.Get("Content-Type") == protocol.ProblemMedia
@@ -234,7 +234,7 @@ func (r *ClaimResult) answer() *protocol.Response {
 	return a
 }
 
-// replayOf returns the recorded answer of a completed or cancelled record that Get has returned.
+// replayOf returns the recorded response of a completed or cancelled record that Get has returned.
 func (c *Client) replayOf(record *Record) *protocol.Response {
-	return (&ClaimResult{Record: record, Remaining: record.ExpiresAt.Sub(c.now()), replayed: true}).answer()
+	return (&ClaimResult{Record: record, Remaining: record.ExpiresAt.Sub(c.now()), replayed: true}).replay()
 }

@@ -53,13 +53,13 @@ func withShortKeys(r *http.Request) (string, error) { return client.Authorizatio
 
 func oneUser(*http.Request) (string, error) { return "user 7", nil }
 
-// got is the answer that a client got.
+// got is the response that a client got.
 type got struct {
 	t      *testing.T
 	status int
 	header http.Header
 	body   string
-	err    error // why there was no answer, or no whole body
+	err    error // why there was no response, or no whole body
 }
 
 // post sends a POST with the key, and more headers ("Name: value").
@@ -99,16 +99,16 @@ func (s *service) do(req *http.Request) *got {
 	return &got{s.t, resp.StatusCode, resp.Header, string(b), err}
 }
 
-// is checks that the answer is the handler's.
+// is checks that the response is the handler's.
 func (g *got) is(status int, body string, replayed bool) *got {
 	g.t.Helper()
 	if g.err != nil || g.status != status || g.body != body || (g.header.Get("Idempotent-Replayed") == "true") != replayed {
-		g.t.Fatalf("the answer is %d %.200q %v (replayed %q), want %d %.200q", g.status, g.body, g.err, g.header.Get("Idempotent-Replayed"), status, body)
+		g.t.Fatalf("the response is %d %.200q %v (replayed %q), want %d %.200q", g.status, g.body, g.err, g.header.Get("Idempotent-Replayed"), status, body)
 	}
 	return g
 }
 
-// refused checks that the answer is a problem of this type.
+// refused checks that the response is a problem of this type.
 func (g *got) refused(status int, slug client.Code) *got {
 	g.t.Helper()
 	var p struct {
@@ -118,15 +118,15 @@ func (g *got) refused(status int, slug client.Code) *got {
 		Error               struct{ Type, Code, Message string }
 	}
 	if err := json.Unmarshal([]byte(g.body), &p); err != nil || g.err != nil {
-		g.t.Fatalf("the answer is %d %.200q, %v", g.status, g.body, g.err)
+		g.t.Fatalf("the response is %d %.200q, %v", g.status, g.body, g.err)
 	}
 	if g.status != status || p.Status != status || p.Type != "urn:onced:"+string(slug) || p.Title == "" || p.Detail == "" || p.Retryable == nil ||
 		g.header.Get("Content-Type") != "application/problem+json" {
-		g.t.Fatalf("the answer is %d %.300s, want %d %s", g.status, g.body, status, slug)
+		g.t.Fatalf("the response is %d %.300s, want %d %s", g.status, g.body, status, slug)
 	}
 	kind := map[int]string{409: "idempotency_error", 422: "idempotency_error", 4: "invalid_request_error", 5: "api_error"}
 	if e := p.Error; e.Code != string(slug) || e.Message != p.Detail || e.Type != cmp.Or(kind[status], kind[status/100]) {
-		g.t.Errorf("the answer %d %.300s has the error %+v", g.status, g.body, e)
+		g.t.Errorf("the response %d %.300s has the error %+v", g.status, g.body, e)
 	}
 	return g
 }

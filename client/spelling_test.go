@@ -64,11 +64,11 @@ func TestTheSameRequestIsRecognisedHoweverItIsSpelt(t *testing.T) {
 
 func TestACredentialInAnotherSpellingIsOneCaller(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
-		answer := make(chan int, 1)
+		response := make(chan int, 1)
 		s := serve(t, func(w http.ResponseWriter, r *http.Request) {
 			claim, _ := client.ClaimFromContext(r.Context())
 			select {
-			case status := <-answer:
+			case status := <-response:
 				w.WriteHeader(status)
 			default:
 				t.Error("the handler runs once too often")
@@ -76,15 +76,15 @@ func TestACredentialInAnotherSpellingIsOneCaller(t *testing.T) {
 			fmt.Fprint(w, claim.Attempt)
 		})
 		const usual, lower = "Authorization: Bearer T", "Authorization: bearer T"
-		answer <- 429
+		response <- 429
 		s.post("two", "", lower).is(429, "1", false)
-		answer <- 408
+		response <- 408
 		s.post("two", "", lower).refused(504, client.ErrOutcomeUnknown)
 		s.post("two", "", lower).refused(409, client.ErrOutcomeUnknown)
 		s.post("two", "", usual).refused(409, client.ErrOutcomeUnknown)
 		s.ran(2)
 
-		answer <- 200
+		response <- 200
 		s.post("one", "", usual).is(200, "1", false)
 		s.post("one", "", lower).is(200, "1", true)
 		s.post("one", "", lower).is(200, "1", true)
@@ -106,7 +106,7 @@ func TestAKeyIsTakenFromAnotherHeader(t *testing.T) {
 	})
 }
 
-// TestARetryMayBeginWhereItWasRedirected: the client follows a redirect, loses the answer, and
+// TestARetryMayBeginWhereItWasRedirected: the client follows a redirect, loses the response, and
 // begins again at the old path.
 func TestARetryMayBeginWhereItWasRedirected(t *testing.T) {
 	for name, fingerprint := range map[string]func(*http.Request, []byte) string{
@@ -198,7 +198,7 @@ func TestRecordsUnderTheFormerKeyCount(t *testing.T) {
 		c.ok("fail", err)
 		s.post("former", "a", lower).refused(409, client.ErrOutcomeUnknown)
 		cancel("former").refused(409, client.ErrOutcomeUnknown)
-		c.completed(old.Key, old.Fence, response(201, "of old"))
+		c.completed(old.Key, old.Fence, responseWith(201, "of old"))
 		s.post("former", "a", lower).is(201, "of old", true)
 		s.post("former", "b", lower).refused(422, client.ErrKeyReused)
 		cancel("former").refused(409, client.ErrCompleted)

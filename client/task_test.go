@@ -241,13 +241,13 @@ func TestShutdownDoesNotWaitForARecheck(t *testing.T) {
 }
 
 // ledger is what a service has stored about the attempts at a key: the last one that charged, and
-// the answer about it.
+// the response about it.
 type ledger struct {
 	asked  atomic.Int64
 	settle func(asked int64, lost client.Claim) (*client.Response, error)
 }
 
-// serve starts a service whose Settle answers from l.
+// serve starts a service whose Settle responds from l.
 func (l *ledger) serve(t *testing.T, h http.HandlerFunc, change ...func(*client.MiddlewareConfig)) *service {
 	t.Helper()
 	return serve(t, h, append([]func(*client.MiddlewareConfig){func(cfg *client.MiddlewareConfig) {
@@ -258,7 +258,7 @@ func (l *ledger) serve(t *testing.T, h http.HandlerFunc, change ...func(*client.
 	}}, change...)...)
 }
 
-// TestSettleIsAskedAboutErrors has a handler answer 500 after it has charged.
+// TestSettleIsAskedAboutErrors has a handler response 500 after it has charged.
 func TestSettleIsAskedAboutErrors(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
@@ -279,7 +279,7 @@ func TestSettleIsAskedAboutErrors(t *testing.T) {
 	})
 }
 
-var errNotKnown = errors.New("the card processor does not answer")
+var errNotKnown = errors.New("the payment provider does not respond")
 
 func charged(int64, client.Claim) (*client.Response, error) {
 	return &client.Response{Status: 201, Body: []byte("charged")}, nil
@@ -368,7 +368,7 @@ type completesNothing struct{ next http.RoundTripper }
 
 func (c completesNothing) RoundTrip(r *http.Request) (*http.Response, error) {
 	if strings.HasSuffix(r.URL.Path, "/complete") {
-		return nil, errors.New("no node answers")
+		return nil, errors.New("no node responds")
 	}
 	return c.next.RoundTrip(r)
 }
@@ -455,7 +455,7 @@ func TestAnOverdueCheckGetsItsTime(t *testing.T) {
 		c := dialOwn(t)
 		for _, later := range []time.Duration{9 * time.Second, time.Minute} {
 			key := fmt.Sprint("order-", later)
-			_ = c.Do(t.Context(), key, returning(errors.New("the bank answered 500")))
+			_ = c.Do(t.Context(), key, returning(errors.New("the bank responded with 500")))
 			_ = c.Do(t.Context(), key, returning(nil), client.DoOptions{Wait: -1, Settle: func(context.Context, client.Claim) (*client.Response, error) {
 				return nil, errors.New("not known yet")
 			}})

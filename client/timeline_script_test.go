@@ -30,7 +30,7 @@ func (c condition) votes() bool   { return c.healthy() || c == isSlow || c == is
 const (
 	slowness = 600 * time.Millisecond
 	// These are the average times between two calls. Calls must overlap to show how a client treats a node
-	// that answers some of them, but back-offs take minutes to grow, and those are cheap only with few calls.
+	// that responds to some of them, but back-offs take minutes to grow, and those are cheap only with few calls.
 	rush, trickle, idle = 10 * time.Millisecond, 400 * time.Millisecond, 10 * time.Second
 	// restFor outlasts the longest back-off, and the calls that end it.
 	restFor = 7 * time.Minute

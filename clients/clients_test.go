@@ -398,12 +398,12 @@ var cases = []struct {
 	}},
 	{"not settled", []sequel{
 		{nil, outcome{"fail": true}, []string{"began 1", "threw OutcomeUnknown outcome-unknown"}},
-		{options{"settle": "no answer", "wait": "300ms"}, none, []string{"threw OutcomeUnknown outcome-unknown"}},
+		{options{"settle": "no response", "wait": "300ms"}, none, []string{"threw OutcomeUnknown outcome-unknown"}},
 	}},
 	{"a time", misfit("time")},
 	{"not a number", misfit("not a number")},
 	{"a set", misfit("set")},
-	{"mistakes", []sequel{
+	{"misuse", []sequel{
 		{options{"lease": "30"}, none, []string{"threw OncedError bad-request"}},
 		{options{"lease": "2h"}, none, []string{"threw OncedError bad-request"}},
 		{options{"wait": "soon"}, none, []string{"threw OncedError bad-request"}},
@@ -547,8 +547,8 @@ func signal(t *testing.T, w *worker, s syscall.Signal) {
 func testLostClaims(t *testing.T, c *cluster, languages []language) {
 	for _, l := range languages {
 		for name, faults := range map[string]map[string]fault{
-			"grant":   {"claim": {answerLost, always}},
-			"renewal": {"claim": {answerLost, 1}, "renew": {answerLost, always}},
+			"grant":   {"claim": {responseLost, always}},
+			"renewal": {"claim": {responseLost, 1}, "renew": {responseLost, always}},
 		} {
 			t.Run(l.name+", "+name, func(t *testing.T) {
 				t.Parallel()
@@ -561,7 +561,7 @@ func testLostClaims(t *testing.T, c *cluster, languages []language) {
 		}
 		t.Run(l.name+", until the lease expires", func(t *testing.T) {
 			t.Parallel()
-			node, _ := c.faulty(t, map[string]fault{"claim": {answerHeld, 3}}) // the client waits 0.3 s, 0.7 s and 1.3 s
+			node, _ := c.faulty(t, map[string]fault{"claim": {responseHeld, 3}}) // the client waits 0.3 s, 0.7 s and 1.3 s
 			w := l.start(t, c, map[string]any{"nodes": []string{node}})
 			w.once(l.name+"-lost-on-its-way", options{"lease": "1s"}, value).wants("began 1", "returned "+encode(value["value"]))
 		})
@@ -578,7 +578,7 @@ func testLostClaims(t *testing.T, c *cluster, languages []language) {
 			working.finish(outcome{"value": map[string]int{"settled": 1}})
 			working.wants(`returned {"settled":1}`)
 		})
-		t.Run(l.name+", not by one answer of a proxy", func(t *testing.T) {
+		t.Run(l.name+", not by one response of a proxy", func(t *testing.T) {
 			t.Parallel()
 			node, _ := c.faulty(t, map[string]fault{"renew": {notFound, 1}})
 			key := l.name + "-not-lost"
@@ -598,7 +598,7 @@ func testLostClaims(t *testing.T, c *cluster, languages []language) {
 			if out, err := execute("testdata", l.env, append([]string{"python3", "cancelled.py"}, c.nodes...)...); err != nil || out != "free\nfree\nunknown\n" {
 				t.Errorf("after their event loops ended the keys are %q, %v", out, err)
 			}
-			slow, _ := c.faulty(t, map[string]fault{"claim": {answerLate, 1}})
+			slow, _ := c.faulty(t, map[string]fault{"claim": {respondLate, 1}})
 			if out, err := execute("testdata", l.env, "python3", "interrupted.py", slow, c.nodes[1]); err != nil || out != "free\nfree\nfree\nfree\n" {
 				t.Errorf("after the time of their jobs was over the keys are %q, %v", out, err)
 			}
@@ -641,7 +641,7 @@ func testKeptConnections(t *testing.T, plain, secure *cluster, languages []langu
 	}
 }
 
-// testLeaderDies kills the leader during calls. Each is answered, and its work runs once.
+// testLeaderDies kills the leader during calls. Each gets a response, and its work runs once.
 func testLeaderDies(t *testing.T, c *cluster, languages []language) {
 	var workers []*worker
 	var held []*call
@@ -684,7 +684,7 @@ func testLeaderDies(t *testing.T, c *cluster, languages []language) {
 	}
 }
 
-// testNoLeader: a node answers once per call that it has no leader. Its Retry-After is at least 1
+// testNoLeader: a node responds once per call that it has no leader. Its Retry-After is at least 1
 // s, but the client has no more time than that.
 func testNoLeader(t *testing.T, c *cluster, languages []language) {
 	for _, l := range languages {

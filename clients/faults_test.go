@@ -144,7 +144,7 @@ func testOutage(t *testing.T, c *cluster, languages []language) {
 	}
 }
 
-// testSilentNode: one of three nodes gives no answers. It is tried again after growing pauses, and
+// testSilentNode: one of three nodes gives no responses. It is tried again after growing pauses, and
 // never asked to wait for another call.
 func testSilentNode(t *testing.T, c *cluster, languages []language) {
 	for _, l := range languages {

@@ -78,7 +78,7 @@ func testForeignRefusal(t *testing.T, c *cluster, l language) {
 		w.once(fmt.Sprint(l.name, "-behind-proxies-", i), nil, outcome{"value": 1}).wants("began 1", "returned 1")
 	}
 
-	lossy, _ := c.faulty(t, map[string]fault{"create": {answerLost, always}})
+	lossy, _ := c.faulty(t, map[string]fault{"create": {responseLost, always}})
 	e = l.start(t, c, map[string]any{"nodes": []string{first, lossy}}).ask("createResource", nil, 1).wants("threw OncedError")
 	if !strings.Contains(e.Message, "may have taken effect") {
 		t.Errorf("after a lost response: %s", e.Message)

@@ -11,7 +11,7 @@ import (
 	"github.com/onced/onced/internal/tests/loopback"
 )
 
-// testCutOffNode: every answer of one node says that it is cut off. The first one is enough to ask
+// testCutOffNode: every response of one node says that it is cut off. The first one is enough to ask
 // it last.
 func testCutOffNode(t *testing.T, c *cluster, languages []language) {
 	for _, l := range languages {
@@ -56,7 +56,7 @@ func testRestart(t *testing.T, l language) {
 	}
 }
 
-// testNames: the name server stops answering, or a search domain hides its SERVFAIL. Each request needs a new connection.
+// testNames: the name server stops responding, or a search domain hides its SERVFAIL. Each request needs a new connection.
 func testNames(t *testing.T, c *cluster, languages []language) {
 	addr := strings.Replace(c.withoutKeepAlive(t), "127.0.0.1", "localhost", 1)
 	for _, l := range languages {

@@ -106,9 +106,9 @@ type fault struct {
 
 const (
 	requestLost = iota
-	answerLost
-	answerLate     // by lateness
-	answerHeld     // until the client gives up the try
+	responseLost
+	respondLate    // by lateness
+	responseHeld   // until the client gives up the try
 	notFound       // by a proxy that is being reloaded
 	anotherProgram // responds with 200 and 201 in turn
 )
@@ -137,13 +137,13 @@ func (c *cluster) faulty(t *testing.T, faults map[string]fault) (addr string, me
 	proxy := &httputil.ReverseProxy{
 		Rewrite: func(r *httputil.ProxyRequest) { r.SetURL(&url.URL{Scheme: "http", Host: c.nodes[0]}) },
 		ModifyResponse: func(r *http.Response) error {
-			if has(r.Request, answerLost) {
-				return errors.New("the answer is lost")
+			if has(r.Request, responseLost) {
+				return errors.New("the response is lost")
 			}
-			if has(r.Request, answerLate) {
+			if has(r.Request, respondLate) {
 				time.Sleep(lateness)
 			}
-			if has(r.Request, answerHeld) {
+			if has(r.Request, responseHeld) {
 				<-r.Request.Context().Done()
 			}
 			return nil

@@ -20,9 +20,9 @@ func testOverload(t *testing.T, c *cluster, l language) {
 	for name, test := range map[string]func(*testing.T, *cluster, language){
 		"one try per Retry-After": testOneTryPerRetryAfter,
 		"another call's refusals": testRefusalsOfAnotherCall,
-		"a node with room":        testNodeWithRoom,
+		"a node with capacity":    testNodeWithCapacity,
 		"beyond the timeout":      testRetryAfterBeyondTimeout,
-		"slots":                   testRefusedCallsLeaveRoom,
+		"slots":                   testRefusedCallsLeaveCapacity,
 		"a lost claim":            testReleaseOutlastsRefusals,
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -84,10 +84,10 @@ func testRefusalsOfAnotherCall(t *testing.T, c *cluster, l language) {
 	}
 }
 
-func testNodeWithRoom(t *testing.T, c *cluster, l language) {
+func testNodeWithCapacity(t *testing.T, c *cluster, l language) {
 	nodes, _ := overloadedNodes(t, 2, 30)
-	withRoom, _ := foreign(t, http.StatusForbidden, `{"type":"urn:onced:forbidden","detail":"no","retryable":false}`)
-	w := l.start(t, c, map[string]any{"nodes": append(nodes, withRoom), "timeout": "2900ms"})
+	withCapacity, _ := foreign(t, http.StatusForbidden, `{"type":"urn:onced:forbidden","detail":"no","retryable":false}`)
+	w := l.start(t, c, map[string]any{"nodes": append(nodes, withCapacity), "timeout": "2900ms"})
 	for range 6 {
 		w.once("any", nil, none).wants("threw OncedError forbidden")
 	}
@@ -101,8 +101,8 @@ func testRetryAfterBeyondTimeout(t *testing.T, c *cluster, l language) {
 	}
 }
 
-// testRefusedCallsLeaveRoom: a client has at most 512 calls in flight. In Python, a refused call keeps its thread and its slot.
-func testRefusedCallsLeaveRoom(t *testing.T, c *cluster, l language) {
+// testRefusedCallsLeaveCapacity: a client has at most 512 calls in flight. In Python, a refused call keeps its thread and its slot.
+func testRefusedCallsLeaveCapacity(t *testing.T, c *cluster, l language) {
 	if l.name == "python" {
 		l.run(t, "refused")
 		return

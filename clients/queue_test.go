@@ -17,7 +17,7 @@ import (
 )
 
 // testQueue tests the rules under "Concurrency" in README.md. The narrow worker has 2 slots for each
-// kind of call, and room for 3 calls if some are overdue.
+// kind of call, and capacity for 3 calls if some are overdue.
 func testQueue(t *testing.T, c *cluster, l language) {
 	narrow := l
 	narrow.command = []string{l.command[0], l.program(t, "narrow")}

@@ -22,8 +22,8 @@ func buildSurfaces(dir string) error {
 	return err
 }
 
-// answers are statuses of a service, and how often the work runs if a request is sent twice.
-var answers = map[int]int{
+// responses are statuses of a service, and how often the work runs if a request is sent twice.
+var responses = map[int]int{
 	201: 1, 301: 1, 302: 1, 303: 1, 400: 1, 402: 1, 409: 1, 422: 1, 500: 1, 502: 1, 503: 1, // it is recorded
 	307: 2, 308: 2, 421: 2, 425: 2, 429: 2, // the key is free
 }
@@ -37,7 +37,7 @@ func testSurfaces(t *testing.T, c *cluster, dir string) {
 			t.Parallel()
 			first, second := l.start(t, c, nil), l.start(t, c, nil)
 			for _, tc := range cases {
-				if tc.name == "mistakes" || slices.ContainsFunc(tc.calls, func(s sequel) bool { return s.does["misfit"] != nil }) {
+				if tc.name == "misuse" || slices.ContainsFunc(tc.calls, func(s sequel) bool { return s.does["misfit"] != nil }) {
 					continue // Go checks types at compile time
 				}
 				if name != "do" && slices.ContainsFunc(tc.calls, func(s sequel) bool { return s.options["settle"] != nil }) {
@@ -60,7 +60,7 @@ func testSurfaces(t *testing.T, c *cluster, dir string) {
 			if name == "do" {
 				return
 			}
-			for status, runs := range answers {
+			for status, runs := range responses {
 				key, does := fmt.Sprint(name, "/", status), outcome{"status": status}
 				first.once(key, nil, does).wants("began 1", fmt.Sprint("returned ", status))
 				if runs == 2 {

@@ -12,7 +12,7 @@ import (
 	"github.com/onced/onced/internal/tests/needs"
 )
 
-// testSurroundings tests a client beside the usual tools, and with the usual mistakes.
+// testSurroundings tests a client beside the usual tools, and with the usual errors.
 func testSurroundings(t *testing.T, c *cluster, l language) {
 	testRemovedNode(t, c, l)
 	testAddressWithPath(t, c, l)

@@ -12,13 +12,13 @@ import (
 // client.Middleware makes.
 func newEcho(once func(http.Handler) http.Handler, charge echo.HandlerFunc) http.Handler {
 	e := echo.New()
-	e.POST("/charges", charge, echo.WrapMiddleware(once), answerErrors)
+	e.POST("/charges", charge, echo.WrapMiddleware(once), sendErrors)
 	return e
 }
 
-// answerErrors makes Echo send an error at once. By default it does that only after the middleware
+// sendErrors makes Echo send an error at once. By default it does that only after the middleware
 // has returned, too late to be recorded.
-func answerErrors(next echo.HandlerFunc) echo.HandlerFunc {
+func sendErrors(next echo.HandlerFunc) echo.HandlerFunc {
 	return func(c echo.Context) error {
 		if err := next(c); err != nil {
 			c.Error(err)

@@ -51,7 +51,7 @@ func TestADeclinedCardIsReplayed(t *testing.T) {
 		t.Errorf("the log has %s", &log)
 	}
 
-	// Without answerErrors the client still gets the 402, but it is not recorded, and the log says why.
+	// Without sendErrors the client still gets the 402, but it is not recorded, and the log says why.
 	e := echo.New()
 	e.POST("/charges", declineEcho, echo.WrapMiddleware(once))
 	runs = 0

@@ -11,7 +11,7 @@ const [shortWait, freshFor] = [10, 15_000];
 const refreshAfter = 5_000;
 /**
  * How long the addresses of a name are kept once it is said not to exist. With search domains, a
- * lost answer also looks like that.
+ * lost response also looks like that.
  */
 const keepMissing = 60_000;
 /** A look-up that takes less than this has lost no packet. */

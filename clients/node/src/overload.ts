@@ -1,6 +1,6 @@
 // An overloaded node refuses new keys, with a Retry-After of 2 s or more. A refusal costs it almost half as much
 // as a create, so a call that went round the nodes would keep them overloaded. A refused call therefore moves on
-// at once only to a node that may have room. Before it asks any other node, it waits for Retry-After:
+// at once only to a node that may have capacity. Before it asks any other node, it waits for Retry-After:
 //
 //     0 s   n1 refuses call A for 5 s. A moves on to n2, which stores it
 //     1 s   n2 refuses call B for 8 s. B moves on to n3, which refuses it for 4 s
@@ -49,7 +49,7 @@ export class Route<Node extends Target> {
     this.order.push(this.order.shift()!);
   }
 
-  /** Moves on after a refusal for `retryAfter` ms: to the nodes that may have room, and only later to the others. */
+  /** Moves on after a refusal for `retryAfter` ms: to the nodes that may have capacity, and only later to the others. */
   yield(retryAfter: number, now: number, end: number): void {
     const until = now + this.#pause(retryAfter, end - now - tryTime);
     this.node.overloadedUntil = Math.max(this.node.overloadedUntil, now + retryAfter);

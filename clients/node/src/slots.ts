@@ -85,7 +85,7 @@ class Lane {
     if (this.#fastUploads.length > limits.mostInFlight) this.#fastUploads.shift();
   }
 
-  /** A fast upload shows that the line has room, and is subtracted for the next second: after 50 MB of those, 52 MB may be in flight. */
+  /** A fast upload shows that the line has capacity, and is subtracted for the next second: after 50 MB of those, 52 MB may be in flight. */
   hasBacklog(): boolean {
     if (this.bytesInFlight < maxBacklog) return false;
     const since = performance.now() - 1_000;
@@ -95,7 +95,7 @@ class Lane {
 
 /** The lanes of a client. */
 export class Slots {
-  /** In the order in which they get room. Otherwise claims would keep all of it, and their outcomes would time out. */
+  /** In the order in which they get capacity. Otherwise claims would keep all of it, and their outcomes would time out. */
   readonly #lanes: Record<Kind, Lane> = { renewal: new Lane(), outcome: new Lane(), claim: new Lane(), resource: new Lane(), wait: new Lane() };
   readonly #clock = new WaitClock();
   #inFlight = 0;
@@ -105,7 +105,7 @@ export class Slots {
   async take(kind: Kind, timeout: number, bodySize = 0): Promise<Slot | undefined> {
     const lane = this.#lanes[kind];
     if (!this.#looking) this.#clock.advance(Infinity);
-    if (lane.queue.size === 0 && this.#hasRoom(lane)) return this.#occupy(lane, bodySize);
+    if (lane.queue.size === 0 && this.#hasCapacity(lane)) return this.#occupy(lane, bodySize);
     const end = performance.now() + timeout;
     const patience = () => end - margin(kind, timeout, lane.slowest) - performance.now();
     return new Promise((resolve) => {
@@ -126,7 +126,7 @@ export class Slots {
     });
   }
 
-  #hasRoom(lane: Lane): boolean {
+  #hasCapacity(lane: Lane): boolean {
     if (lane.inFlight < limits.slotsPerLane) return true;
     for (const [slot, began] of lane.recent) {
       if (this.#clock.now - began < overdueAfter) break;
@@ -153,7 +153,7 @@ export class Slots {
 
   #admit(): void {
     for (const lane of Object.values(this.#lanes)) {
-      while (lane.queue.size > 0 && this.#hasRoom(lane)) lane.heads.next().value!();
+      while (lane.queue.size > 0 && this.#hasCapacity(lane)) lane.heads.next().value!();
     }
   }
 

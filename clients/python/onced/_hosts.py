@@ -16,7 +16,7 @@ _WAIT = 0.25
 # The same if they were found in the last _FRESH_FOR seconds, or if the last look-up failed.
 _SHORT_WAIT, _FRESH_FOR = 0.01, 15.0
 # How long the addresses of a name are kept once it is said not to exist. With search domains, a
-# lost answer also looks like that.
+# lost response also looks like that.
 _KEEP_MISSING = 60.0
 # A look-up that takes less than this has lost no packet.
 _PROMPT_WITHIN = 1.0

@@ -2,7 +2,7 @@
 
 An overloaded node refuses new keys, with a Retry-After of 2 s or more. A refusal costs it almost half as much
 as a create, so a call that went round the nodes would keep them overloaded. A refused call therefore moves on
-at once only to a node that may have room. Before it asks any other node, it waits for Retry-After:
+at once only to a node that may have capacity. Before it asks any other node, it waits for Retry-After:
 
     0 s   n1 refuses call A for 5 s. A moves on to n2, which stores it
     1 s   n2 refuses call B for 8 s. B moves on to n3, which refuses it for 4 s
@@ -55,7 +55,7 @@ class Route(Generic[Node]):
         self._order.append(self._order.pop(0))
 
     def give_way(self, retry_after: float, now: float, end: float) -> None:
-        """Move on after a refusal: to the nodes that may have room, and only later to the others."""
+        """Move on after a refusal: to the nodes that may have capacity, and only later to the others."""
         until = now + self._pause(retry_after, end - now - _TRY_TIME)
         self.node.overloaded_until = max(self.node.overloaded_until, now + retry_after)
         self._refused_by.add(self.node)

@@ -37,7 +37,7 @@ _LOOK_EVERY, _LONGEST_LOOK = 0.01, 0.016
 _LARGE_BODY, _MAX_BACKLOG = 4 << 10, 2 << 20
 _LONGEST_MARGIN = 1.0
 
-# Renewals and outcomes get room first. Otherwise claims would keep all of it, and their outcomes would time out.
+# Renewals and outcomes get capacity first. Otherwise claims would keep all of it, and their outcomes would time out.
 # A "wait" is a claim that waits at a node for another call. "async" is for asyncio's calls on resources. Those
 # queue for as long as the cluster serves any call, so other calls would time out behind them.
 Kind = Literal["renewal", "outcome", "claim", "resource", "async", "wait"]
@@ -99,7 +99,7 @@ class _Lane:
     fast_uploads: deque[tuple[float, int]] = field(default_factory=lambda: deque(maxlen=_MOST_IN_FLIGHT))  # when each ended, and its size
 
     def has_backlog(self) -> bool:
-        """A large body that took less than a second shows that the line has room, and is subtracted
+        """A large body that took less than a second shows that the line has capacity, and is subtracted
         for the next second: after 50 MB of those, 52 MB may be in flight.
         """
         excess, now = sum(self.uploads.copy().values()) - _MAX_BACKLOG, time.monotonic()
@@ -142,7 +142,7 @@ class Slots:
             self._lanes[ticket.kind].uploads[ticket] = body_size
 
     def note_refused(self, ticket: Ticket) -> None:
-        """Call this when an overloaded node refuses a call. It keeps its slot, as it keeps its thread. But it takes no room from renewals and outcomes."""
+        """Call this when an overloaded node refuses a call. It keeps its slot, as it keeps its thread. But it takes no capacity from renewals and outcomes."""
         self._refused.add(ticket)
         self._unserved.discard(ticket)  # it sleeps until its next try
 
@@ -151,7 +151,7 @@ class Slots:
         lane = self._lanes[ticket.kind]
         self._update_clock()
         try:
-            if not lane.queue and self._has_room(lane):
+            if not lane.queue and self._has_capacity(lane):
                 self._occupy(ticket)
                 ticket.admitted = True
                 return True
@@ -170,7 +170,7 @@ class Slots:
         lane = self._lanes[ticket.kind]
         ahead = len(lane.queue)
         self._update_clock()
-        ticket.delayed = not self._has_room(lane, ahead)
+        ticket.delayed = not self._has_capacity(lane, ahead)
         self._waiting[ticket] = notify
         lane.queue.append(ticket)
         self._start_looking()
@@ -191,7 +191,7 @@ class Slots:
         self._refused.discard(ticket)
         self._unserved.discard(ticket)
         if lane.in_flight.pop(ticket, None) is not None and pass_on:
-            if len(lane.in_flight) >= lane.slots:  # the room is not the lane's own
+            if len(lane.in_flight) >= lane.slots:  # the capacity is not the lane's own
                 self._advance(self._lanes["renewal"])
                 self._advance(self._lanes["outcome"])
             self._advance(lane)
@@ -213,7 +213,7 @@ class Slots:
         if self._looker is None:
             self._clock.advance(math.inf)
 
-    def _has_room(self, lane: _Lane, ahead: int = 0) -> bool:
+    def _has_capacity(self, lane: _Lane, ahead: int = 0) -> bool:
         """Whether a slot is left after `ahead` other calls have got theirs."""
         slots = lane.slots - ahead
         if slots <= 0:
@@ -240,7 +240,7 @@ class Slots:
             try:
                 head, now = lane.queue[0], time.monotonic()
                 in_time = self._is_in_time(head, now)
-                if in_time and not self._has_room(lane):
+                if in_time and not self._has_capacity(lane):
                     return False
                 lane.queue.remove(head)
             except (IndexError, ValueError):  # another thread has taken the head

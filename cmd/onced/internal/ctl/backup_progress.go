@@ -37,7 +37,7 @@ func (p *progress) printf(format string, args ...any) {
 func (p *progress) checked(percent any) { p.printf("Checking the keys: %v %%", percent) }
 
 // ofNode returns a context for the request for a backup. While the node checks its keys, it sends interim
-// answers (102) with a percentage. For each, the context prints that, and calls alive to extend the timeout.
+// responses (102) with a percentage. For each, the context prints that, and calls alive to extend the timeout.
 func (p *progress) ofNode(ctx context.Context, alive func()) context.Context {
 	return httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{Got1xxResponse: func(status int, h textproto.MIMEHeader) error {
 		if status == http.StatusProcessing {

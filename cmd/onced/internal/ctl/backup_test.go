@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-// slowly is an answer whose bytes arrive one by one.
+// slowly is a response whose bytes arrive one by one.
 type slowly struct {
 	each time.Duration
 	left int

@@ -20,7 +20,7 @@ import (
 // This file has `onced key list --blocked` and `onced key resolve-many`. A key is blocked if the
 // outcome of its request is unknown. No retry runs until somebody settles it.
 
-// blockedPage is an answer of GET /v1/keys?state=blocked.
+// blockedPage is a response of GET /v1/keys?state=blocked.
 type blockedPage struct {
 	Keys  []api.Record `json:"keys"`
 	Next  string       `json:"next"`

@@ -61,7 +61,7 @@ type fileAndNodes struct {
 }
 
 // askNodes returns the status of the cluster from the first node that gives it. A removed node that
-// still runs does not: it answers 503. If no node does, the error is that of the last one.
+// still runs does not: it responds with 503. If no node does, the error is that of the last one.
 func (c *fileAndNodes) askNodes(ctx context.Context) (report status.Cluster, err error) {
 	for _, addr := range c.Addr {
 		one := target{reach: reach{[]string{addr}, c.Timeout}, TLS: c.File}

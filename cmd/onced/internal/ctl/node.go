@@ -39,7 +39,7 @@ func (c *nodeAddCmd) Run(s *console.Session) error {
 	return c.call(s.Ctx, http.MethodPost, "/v1/cluster/nodes", nil, body, nil)
 }
 
-// isNew reports whether the new node itself answers at addr. It cannot add itself to a cluster that
+// isNew reports whether the new node itself responds at addr. It cannot add itself to a cluster that
 // it does not know.
 func (c *nodeAddCmd) isNew(s *console.Session, addr string) bool {
 	one := c.target

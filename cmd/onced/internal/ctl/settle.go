@@ -16,7 +16,7 @@ import (
 	"github.com/onced/onced/internal/input"
 )
 
-// SettleCmd has the commands for developers of a service. If a request gets no answer, its outcome
+// SettleCmd has the commands for developers of a service. If a request gets no response, its outcome
 // is unknown, and the gateway can ask the service what became of it (setting settle).
 type SettleCmd struct {
 	Check settleCheckCmd `cmd:"" help:"Test a service's outcome check endpoint against the protocol. Use a test instance: the command sends up to six real requests that the service executes."`
@@ -97,7 +97,7 @@ func (c *settleCheckCmd) config(s *console.Session) (*settlecheck.Config, error)
 }
 
 // repeatHeaders gives the request Host and X-Forwarded-…, as the gateway does. Then it copies the
-// headers of --settle-repeat from the request to the questions.
+// headers of --settle-repeat from the request to the outcome checks.
 func (c *settleCheckCmd) repeatHeaders(cfg *settlecheck.Config) error {
 	settings := gateway.Defaults.Default // a made-up route, so that the gateway's own code checks the flags
 	settings.Settle, settings.SettleRepeat, settings.SettleHeader, settings.SettleHeaderFile = "/", c.SettleRepeat, c.SettleHeader, c.SettleHeaderFile

@@ -97,12 +97,12 @@ func (c *tokenRevokeCmd) Run(s *console.Session) error {
 type tokenListCmd struct{ target }
 
 func (c *tokenListCmd) Run(s *console.Session) error {
-	var answer api.Tokens
-	if err := c.call(s.Ctx, http.MethodGet, "/v1/tokens", nil, nil, &answer); err != nil {
+	var response api.Tokens
+	if err := c.call(s.Ctx, http.MethodGet, "/v1/tokens", nil, nil, &response); err != nil {
 		return err
 	}
 	table := console.NewTable(s.Stdout, "TOKEN\tROLE\tNAMESPACE\tCREATED\tEXPIRES\tLAST USED\tOLD SECRET UNTIL\tOLD SECRET USED\tSERVICE")
-	for _, t := range answer.Tokens {
+	for _, t := range response.Tokens {
 		service := "-"
 		if t.Role == "gateway" {
 			service = cmp.Or(t.Service, "(all)")
@@ -114,8 +114,8 @@ func (c *tokenListCmd) Run(s *console.Session) error {
 		return err
 	}
 	known := "A node is unreachable, so more recent uses may be missing."
-	if answer.UsesSince != 0 {
-		known = fmt.Sprintf("Uses before %s are not known.", answer.UsesSince)
+	if response.UsesSince != 0 {
+		known = fmt.Sprintf("Uses before %s are not known.", response.UsesSince)
 	}
 	_, err := fmt.Fprintln(s.Stderr, known) // scripts read the table
 	return err

@@ -34,7 +34,7 @@ func (c *oneField) path() string { return "/v1/unique/" + url.PathEscape(c.Field
 func (c *oneField) ask(s *console.Session, method, path string, query url.Values, body, out any) error {
 	err := c.call(s.Ctx, method, path, query, body, out)
 	if p, ok := errors.AsType[*problem](err); ok && p.UnknownPath {
-		return fmt.Errorf("the node at %s does not know this call: upgrade all nodes to 0.19.0 or later first", c.answered)
+		return fmt.Errorf("the node at %s does not know this call: upgrade all nodes to 0.19.0 or later first", c.responder)
 	}
 	return err
 }
