@@ -452,6 +452,19 @@ func TestAReadShowsNoExpiryThatTheLogHasNotReached(t *testing.T) {
 	}
 }
 
+// The lease ended longer ago than the TTL, so a TTL that counted from there would end in the past.
+func TestBothReadsShowTheSameExpiryAfterALapsedLease(t *testing.T) {
+	s := newService(t)
+	s.post("claim", `{"lease":"1s","ttl":"10s"}`).wants(201)
+	s.node.advance(time.Minute)
+	for _, path := range []string{"/v1/keys/k?consistency=local", "/v1/keys/k"} {
+		got := s.send("GET", path, "").wants(200).json()
+		if want := "2023-11-14T22:14:30.000Z"; got["state"] != "unknown" || got["expires_at"] != want {
+			t.Errorf("GET %s shows %v, want an unknown key that expires at %s", path, got, want)
+		}
+	}
+}
+
 func TestALocalReadAsksNoOne(t *testing.T) {
 	s := newService(t)
 	fence := s.post("claim", `{"ttl":"1s"}`).fence()

@@ -61,7 +61,7 @@ func (l *local) find(c *fsm.Command) (_ *fsm.Outcome, known bool, _ error) {
 		return nil, rec != nil, nil
 	}
 	now, ok := l.latest()
-	if !ok || rec.ExpiresAt <= now+l.cfg.MaxClockSkew.Milliseconds() {
+	if !ok || rec.Expired(now+l.cfg.MaxClockSkew.Milliseconds()) {
 		return nil, true, nil
 	}
 	shown := now // tells the client how long the record is kept. now may be ahead, so prefer cluster time

@@ -3,6 +3,7 @@ package fsm
 import (
 	"bytes"
 	"fmt"
+	"time"
 
 	"github.com/onced/onced/fsm/store"
 )
@@ -23,10 +24,19 @@ func (x *Record) Expired(now int64) bool { return x.State != State_CLAIMED && x.
 func (x *Record) inFlight(now int64) bool { return x.State == State_CLAIMED && x.LeaseExpiresAt > now }
 
 // becomeUnknown is for a claim whose lease has expired, or whose holder does not know the outcome.
+// The TTL counts from now, not from the lease's end: the key stays blocked even after an outage longer than that.
 func (x *Record) becomeUnknown(now int64) {
 	x.State = State_UNKNOWN
 	x.LeaseExpiresAt = 0
 	x.ExpiresAt = now + x.Ttl
+}
+
+// UnknownSince returns when an unknown record became so.
+func (x *Record) UnknownSince() int64 { return x.GetExpiresAt() - x.GetTtl() }
+
+// Remaining returns how long after now a completed or unknown record is still kept.
+func (x *Record) Remaining(now int64) time.Duration {
+	return time.Duration(x.GetExpiresAt()-now) * time.Millisecond
 }
 
 // AsOf returns the record as it is at now: nil if it has expired, unknown if its lease has. It may
@@ -35,7 +45,7 @@ func (x *Record) AsOf(now int64) *Record {
 	if x == nil || x.Expired(now) {
 		return nil
 	}
-	if x.State == State_CLAIMED && x.LeaseExpiresAt <= now {
+	if x.State == State_CLAIMED && !x.inFlight(now) {
 		x.becomeUnknown(now)
 	}
 	return x

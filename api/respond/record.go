@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"time"
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/jsonbody"
@@ -46,7 +45,7 @@ func ForResponse(r *fsm.Record) *fsm.Record {
 
 // Retention returns an Answer that only says how long o's record is still kept, and whether it is a replay.
 func Retention(o *fsm.Outcome) *protocol.Response {
-	return &protocol.Response{Left: time.Duration(o.Record.GetExpiresAt()-o.Time) * time.Millisecond, Replayed: o.Code == fsm.Code_REPLAY}
+	return &protocol.Response{Left: o.Record.Remaining(o.Time), Replayed: o.Code == fsm.Code_REPLAY}
 }
 
 // retryAfter returns how many seconds a client should wait before it asks again about a claim in
