@@ -230,7 +230,7 @@ func (n *node) ChangeToken(ctx context.Context, c *fsm.Command) (*fsm.Outcome, [
 }
 
 func (n *node) Status(ctx context.Context) (status.Cluster, error) {
-	n.status.Records = cluster.RecordsOf(n.Meta())
+	n.status.Records = status.RecordsOf(n.Meta())
 	return n.status, cmp.Or(n.err, ctx.Err())
 }
 func (n *node) Ready() error                  { return n.notReady }

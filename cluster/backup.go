@@ -87,9 +87,9 @@ func writeBackup(s *state.State, lost *Lost, w io.Writer, progress fsm.Progress)
 		level = max(level, fsm.DeleteLevel)
 	}
 	head, err := json.Marshal(BackupInfo{
-		ClusterID: FormatID(c.Meta.ClusterId), Index: c.Meta.AppliedIndex, Term: c.Meta.AppliedTerm,
+		ClusterID: status.FormatID(c.Meta.ClusterId), Index: c.Meta.AppliedIndex, Term: c.Meta.AppliedTerm,
 		Time: time.UnixMilli(c.Meta.Time).UTC(), StateSize: c.Size, Tokens: tokens,
-		Records: new(RecordsOf(c.Meta)), FeatureLevel: level, Lost: lost,
+		Records: new(status.RecordsOf(c.Meta)), FeatureLevel: level, Lost: lost,
 	})
 	if err != nil {
 		return fmt.Errorf("encode head: %w", err)

@@ -27,10 +27,6 @@ func (n *Node) condition() status.Condition {
 	return c
 }
 
-func RecordsOf(m *fsm.Meta) status.Records {
-	return status.Records{Claimed: m.GetClaimed(), Completed: m.GetCompleted(), Unknown: m.GetUnknown(), Resources: m.GetResources()}
-}
-
 // Status asks every node for its state, and for the gateways that have reported to it.
 func (n *Node) Status(ctx context.Context) (status.Cluster, error) {
 	if err := n.ready.checkRemoved(); err != nil {
@@ -38,8 +34,8 @@ func (n *Node) Status(ctx context.Context) (status.Cluster, error) {
 	}
 	meta := n.state.Meta()
 	s := status.Cluster{
-		ClusterID: FormatID(meta.ClusterId), Nodes: []status.Node{}, ClusterTime: status.Stamp(n.Now()), FeatureLevel: meta.FeatureLevel,
-		Node: n.cfg.NodeID, Version: n.cfg.Version, Records: RecordsOf(meta), Unique: status.UniqueFieldsOf(meta),
+		ClusterID: status.FormatID(meta.ClusterId), Nodes: []status.Node{}, ClusterTime: status.Stamp(n.Now()), FeatureLevel: meta.FeatureLevel,
+		Node: n.cfg.NodeID, Version: n.cfg.Version, Records: status.RecordsOf(meta), Unique: status.UniqueFieldsOf(meta),
 		Gateways: []status.Gateway{}, TimeAhead: n.clock.AheadOfClocks().Milliseconds(),
 	}
 	if !n.raft.running.Load() {

@@ -12,6 +12,7 @@ import (
 	"uuid"
 
 	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/protocol"
 )
@@ -21,7 +22,7 @@ const levelParameter, ttlParameter = "; level=", "; ttl="
 // FormatCluster returns the value of protocol.ClusterHeader in the answers of a node with Meta m, such as
 // "0198c0de-0000-7000-8000-000000000001; level=5".
 func FormatCluster(m *fsm.Meta) string {
-	return cluster.FormatID(m.ClusterId) + levelParameter + strconv.FormatUint(uint64(m.FeatureLevel), 10)
+	return status.FormatID(m.ClusterId) + levelParameter + strconv.FormatUint(uint64(m.FeatureLevel), 10)
 }
 
 // WithTTL adds a node's TTL to a value of protocol.ClusterHeader, in seconds: "…; level=5; ttl=86400".

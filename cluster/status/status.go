@@ -1,7 +1,12 @@
 // Package status has the documents in which a node reports on the cluster, and their findings. It needs no running node.
 package status
 
-import "time"
+import (
+	"time"
+	"uuid"
+
+	"github.com/onced/onced/fsm"
+)
 
 // Cluster is the cluster as the responding node sees it. The response of GET /v1/cluster is this
 // as JSON, so its fields must keep their names.
@@ -90,6 +95,11 @@ type Records struct {
 	Resources int64 `json:"resources"`
 }
 
+// RecordsOf returns the counts of a state.
+func RecordsOf(m *fsm.Meta) Records {
+	return Records{Claimed: m.GetClaimed(), Completed: m.GetCompleted(), Unknown: m.GetUnknown(), Resources: m.GetResources()}
+}
+
 func (r Records) Keys() int64 { return r.Claimed + r.Completed + r.Unknown }
 
 // Stamp is a time in Unix milliseconds. In JSON it is a string such as "2026-03-01T10:00:00.000Z".
@@ -110,3 +120,11 @@ func (t *Stamp) UnmarshalJSON(b []byte) error {
 
 // LargeClockStep is from which size operators are told that the majority's clocks have jumped.
 const LargeClockStep = 10 * time.Second
+
+// FormatID returns the id of a cluster as a UUID, or "" if there is none.
+func FormatID(id []byte) string {
+	if len(id) != len(uuid.UUID{}) {
+		return ""
+	}
+	return uuid.UUID(id).String()
+}

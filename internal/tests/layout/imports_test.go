@@ -39,7 +39,7 @@ var mayImport = map[string]struct{ code, tests string }{
 	"gateway/settlecheck": {code: "fsm internal"},
 
 	"api":            {code: "api/respond cluster cluster/status fsm internal"},
-	"api/respond":    {code: "cluster fsm internal"},
+	"api/respond":    {code: "cluster cluster/status fsm internal"},
 	"cluster":        {code: "cluster/clock cluster/rpc cluster/status fsm internal"},
 	"cluster/clock":  {},
 	"cluster/rpc":    {code: "cluster/raftfix fsm internal/frames"},
