@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"time"
 
+	"github.com/onced/onced/cluster/datadir"
 	"github.com/onced/onced/cluster/peer"
 	"github.com/onced/onced/cluster/state"
 	"github.com/onced/onced/cluster/status"
@@ -105,8 +106,6 @@ func writeBackup(s *state.State, lost *Lost, w io.Writer, progress fsm.Progress)
 	return nil
 }
 
-const stateDir = "state" // in the data directory
-
 // Restore turns dataDir, which must be missing or empty, into the data directory of a node of a new
 // cluster, with the content of a backup. Restore the same backup for each node that forms the
 // cluster: nodes with different content refuse each other. If Restore fails, it leaves nothing
@@ -117,10 +116,10 @@ func Restore(dataDir, nodeID string, backup io.Reader) (BackupInfo, error) {
 		return BackupInfo{}, err
 	}
 	// CreateSeeded removes a state that has no identity beside it, as the leftover of a killed restore.
-	if names := state.ForeignNames(filepath.Join(dataDir, stateDir)); len(names) > 0 {
-		return BackupInfo{}, peer.NotEmptyError(dataDir, filepath.Join(stateDir, names[0]))
+	if names := state.ForeignNames(filepath.Join(dataDir, datadir.StateDir)); len(names) > 0 {
+		return BackupInfo{}, peer.NotEmptyError(dataDir, filepath.Join(datadir.StateDir, names[0]))
 	}
-	err = peer.CreateSeeded(dataDir, nodeID, stateDir, func(dir string) ([sha256.Size]byte, error) {
+	err = peer.CreateSeeded(dataDir, nodeID, datadir.StateDir, func(dir string) ([sha256.Size]byte, error) {
 		err := state.Load(dir, b.state)
 		sum, damage := b.finish() // also if Load failed: damage would explain why
 		return sum, cmp.Or(damage, err)

@@ -17,6 +17,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/onced/onced/cluster/datadir"
 	"github.com/onced/onced/cluster/peer"
 	"github.com/onced/onced/cluster/state"
 	"github.com/onced/onced/fsm"
@@ -63,7 +64,7 @@ func (d Damage) Lost() *Lost {
 	return &Lost{len(d.Loss.Keys), d.Loss.Unnamed, d.Loss.Resources, d.Log != nil}
 }
 
-// forkDir is the directory in stateDir with the copy. If it is left behind, the node's next start removes it.
+// forkDir is the directory in datadir.StateDir with the copy. If it is left behind, the node's next start removes it.
 const forkDir = "whole"
 
 var errNothingLeft = errors.New("its store is empty according to its MANIFEST, and no keys can be read from its Raft log")
@@ -123,19 +124,19 @@ func withCause(err, cause error) error {
 type forkError struct{ error }
 
 func (e forkError) Error() string {
-	return strings.ReplaceAll(e.error.Error(), filepath.Join(stateDir, forkDir), stateDir)
+	return strings.ReplaceAll(e.error.Error(), filepath.Join(datadir.StateDir, forkDir), datadir.StateDir)
 }
 
 func (e forkError) Unwrap() error { return e.error }
 
 // attempt backs up a new copy of the state, and removes the copy.
 func (b *stoppedBackup) attempt(ctx context.Context) (err error) {
-	dir := filepath.Join(b.dataDir, stateDir, forkDir)
+	dir := filepath.Join(b.dataDir, datadir.StateDir, forkDir)
 	if err := os.RemoveAll(dir); err != nil {
 		return err
 	}
 	defer os.RemoveAll(dir)
-	fork, err := state.NewFork(filepath.Dir(dir), dir, filepath.Join(b.dataDir, logDir))
+	fork, err := state.NewFork(filepath.Dir(dir), dir, filepath.Join(b.dataDir, datadir.LogDir))
 	if err = cmp.Or(ctx.Err(), err); err != nil {
 		return err
 	}
@@ -198,9 +199,9 @@ func (b *stoppedBackup) writeFork(ctx context.Context, fail func(error), fork *s
 // checkUser refuses to run as another user than the node does: root would leave files that the
 // node cannot open.
 func checkUser(dataDir string) error {
-	info, err := os.Stat(filepath.Join(dataDir, stateDir))
+	info, err := os.Stat(filepath.Join(dataDir, datadir.StateDir))
 	if errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("back up %s: it has no directory %s: name the data directory of a node", dataDir, stateDir)
+		return fmt.Errorf("back up %s: it has no directory %s: name the data directory of a node", dataDir, datadir.StateDir)
 	}
 	if err != nil {
 		return fmt.Errorf("back up data directory: %w", err)

@@ -359,7 +359,7 @@ func TestANodeThatIsCutOffSendsItsCallerOnAndLeavesItsGrantAlone(t *testing.T) {
 
 func cutOffAFollower(t *testing.T) {
 	plugs := map[string]chan struct{}{"n1": make(chan struct{}, 1), "n2": make(chan struct{}, 1), "n3": make(chan struct{}, 1)}
-	c := startCluster(t, 3, func(cfg *Config) { cfg.Platform = earplugs{directory{cfg.DataDir}, plugs[cfg.NodeID]} })
+	c := startCluster(t, 3, func(cfg *Config) { cfg.Platform = earplugs{onDisk(cfg.DataDir), plugs[cfg.NodeID]} })
 	deaf := c.follower()
 	node, other := c.nodes[deaf], (deaf+1)%3
 	claim := func(key string) *fsm.Command { return claimOf(key, "attempt", time.Hour, fsm.OnLapse_BLOCK) }

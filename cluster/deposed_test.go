@@ -87,7 +87,7 @@ func sendsNoMixOfTwoLogs(t *testing.T, wasCandidate bool) {
 					<-read
 				}
 			}}
-			cfg.Platform = dropping{directory{cfg.DataDir}, func(to raft.ServerID, req *raft.AppendEntriesRequest) bool {
+			cfg.Platform = dropping{onDisk(cfg.DataDir), func(to raft.ServerID, req *raft.AppendEntriesRequest) bool {
 				switch p := phase.Load(); {
 				case p == healthy:
 					return false

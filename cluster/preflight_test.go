@@ -14,6 +14,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/onced/onced/cluster/datadir"
 	"github.com/onced/onced/cluster/state"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/tests/virtual"
@@ -109,9 +110,9 @@ func TestARefusedStartChangesNothing(t *testing.T) {
 		_, backup = stoppedWithAKey(t)
 		_, err = Restore(origin.dirs[0], "n1", backup)
 		orFatal(t, err)
-		s, err := directory{origin.dirs[0]}.State(state.Options{})
+		s, err := onDisk(origin.dirs[0]).State(state.Options{})
 		orFatal(t, err)
-		orFatal(t, s.InitCluster(raft.Configuration{}), s.Close(), directory{origin.dirs[0]}.MarkStarted())
+		orFatal(t, s.InitCluster(raft.Configuration{}), s.Close(), onDisk(origin.dirs[0]).MarkStarted())
 		refuses("has lost its log")
 	})
 }
@@ -121,7 +122,7 @@ func TestFilesOfOthersSurviveInALinkedState(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		c, _ := stoppedWithAKey(t)
 		dir, volume := c.dirs[0], filepath.Join(t.TempDir(), "volume")
-		link := filepath.Join(dir, stateDir)
+		link := filepath.Join(dir, datadir.StateDir)
 		orFatal(t, os.Rename(link, volume), os.Symlink(volume, link), os.Symlink(dir, filepath.Join(volume, "node")))
 		foreign := []string{
 			"state/backups/monday", "state/state/CURRENT", "state/store-000001.bak/000005.sst", "state/store-20260131/000005.sst",
@@ -133,7 +134,7 @@ func TestFilesOfOthersSurviveInALinkedState(t *testing.T) {
 		plant(t, dir, leftovers...)
 
 		var log bytes.Buffer
-		orFatal(t, directory{dir}.Preflight("n1", false, slog.New(slog.NewTextHandler(&log, nil))))
+		orFatal(t, onDisk(dir).Preflight("n1", false, slog.New(slog.NewTextHandler(&log, nil))))
 		if want := "[backups node state store-000001.bak store-20260131]"; !strings.Contains(log.String(), want) {
 			t.Errorf("the log is %q, want a warning of %s", &log, want)
 		}

@@ -128,7 +128,7 @@ func TestACopyWaitsForItsTurnOnlyBriefly(t *testing.T) {
 
 // smallDisk is a data directory on a disk with this much free space.
 type smallDisk struct {
-	directory
+	realPlatform
 	free *atomic.Int64
 }
 
@@ -140,7 +140,7 @@ func TestTheNodeWithTheLeastHeadroomLimitsCopiesAtAll(t *testing.T) {
 		free := new(atomic.Int64)
 		c := startCluster(t, 3, func(cfg *Config) {
 			if cfg.NodeID == "n3" {
-				cfg.Platform = smallDisk{directory{cfg.DataDir}, free}
+				cfg.Platform = smallDisk{onDisk(cfg.DataDir), free}
 			}
 		})
 		n := c.nodes[0]

@@ -72,7 +72,7 @@ func TestReadinessIsJudgedByTimeBehind(t *testing.T) {
 // counts as unreachable gets no entries until it has responded to one.
 func afterFirstEntries(dir string, cut *atomic.Bool) Platform {
 	var cutOff sync.Map // by node id
-	return dropping{directory{dir}, func(to raft.ServerID, req *raft.AppendEntriesRequest) bool {
+	return dropping{onDisk(dir), func(to raft.ServerID, req *raft.AppendEntriesRequest) bool {
 		if cut.Load() && req.PrevLogEntry == 64 {
 			cutOff.Store(to, true)
 		}
@@ -221,7 +221,7 @@ func TestANewNodeTrustsNoEarlierState(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		var upTo atomic.Uint64
 		c := startCluster(t, 3, func(cfg *Config) {
-			cfg.Platform = dropping{directory{cfg.DataDir}, func(to raft.ServerID, req *raft.AppendEntriesRequest) bool {
+			cfg.Platform = dropping{onDisk(cfg.DataDir), func(to raft.ServerID, req *raft.AppendEntriesRequest) bool {
 				return to == "n3" && upTo.Load() > 0 && req.PrevLogEntry < upTo.Load()+64 && len(req.Entries) > 0 && req.Entries[len(req.Entries)-1].Index > upTo.Load()
 			}}
 		})
@@ -272,7 +272,7 @@ func TestANewNodeDoesNotTakeAFormerNodesAddressForItsOwn(t *testing.T) {
 		var cut atomic.Bool
 		var log sharedLog
 		c := startCluster(t, 3, func(cfg *Config) {
-			cfg.Platform = dropping{directory{cfg.DataDir}, func(to raft.ServerID, req *raft.AppendEntriesRequest) bool {
+			cfg.Platform = dropping{onDisk(cfg.DataDir), func(to raft.ServerID, req *raft.AppendEntriesRequest) bool {
 				return to == "n3" && cut.Load() && req.PrevLogEntry == 64
 			}}
 			if cfg.NodeID == "n3" {
@@ -340,7 +340,7 @@ func TestANewNodeWithoutEntriesDoesNotSayThatAKeyIsUnknown(t *testing.T) {
 		cut.Store(true)
 		c := newCluster(t, 2, func(cfg *Config) {
 			cfg.Peers = nil
-			cfg.Platform = dropping{directory{cfg.DataDir}, func(raft.ServerID, *raft.AppendEntriesRequest) bool { return cut.Load() }}
+			cfg.Platform = dropping{onDisk(cfg.DataDir), func(raft.ServerID, *raft.AppendEntriesRequest) bool { return cut.Load() }}
 		})
 		c.start(0)
 		c.awaitReady()
@@ -364,7 +364,7 @@ func TestAnAddIsRepeatedThroughANewNodeWhoseLeaderIsLost(t *testing.T) {
 		c := newCluster(t, 4, nil)
 		c.tune = func(cfg *Config) {
 			cfg.Peers = c.peers[:3]
-			cfg.Platform = dropping{directory{cfg.DataDir}, func(_ raft.ServerID, req *raft.AppendEntriesRequest) bool {
+			cfg.Platform = dropping{onDisk(cfg.DataDir), func(_ raft.ServerID, req *raft.AppendEntriesRequest) bool {
 				return cut.Load() && changesNodes(req)
 			}}
 		}

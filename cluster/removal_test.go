@@ -17,6 +17,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/onced/onced/cluster/datadir"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
@@ -51,7 +52,7 @@ func TestNoRemovalWhileTheQuorumLacksTheLog(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		var narrow atomic.Value
 		c := startCluster(t, 3, func(cfg *Config) {
-			cfg.Platform = thinNetwork{virtualNetwork{directory{cfg.DataDir}}, &narrow}
+			cfg.Platform = thinNetwork{virtualNetwork{onDisk(cfg.DataDir)}, &narrow}
 			cfg.SnapshotEntries, cfg.TrailingLogs, cfg.SnapshotInterval = 4, 1, time.Second
 		})
 		c.transferTo(0)
@@ -163,7 +164,7 @@ func TestALeaderIsElectedAfterAnUnfinishedRemovalOfARunningVoter(t *testing.T) {
 		var removed atomic.Value
 		removed.Store(raft.ServerID(""))
 		c := startCluster(t, 4, func(cfg *Config) {
-			cfg.Platform = dropping{directory{cfg.DataDir}, func(to raft.ServerID, req *raft.AppendEntriesRequest) bool {
+			cfg.Platform = dropping{onDisk(cfg.DataDir), func(to raft.ServerID, req *raft.AppendEntriesRequest) bool {
 				return changesNodes(req) && removed.Load() != raft.ServerID("") && removed.Load() != to
 			}}
 		})
@@ -192,14 +193,14 @@ func TestARemovalThroughARestartedNodeNamesTheCurrentNode(t *testing.T) {
 				cfg.Peers, cfg.Join = nil, join
 			}
 			if cfg.NodeID == "n1" {
-				cfg.Platform = dropping{directory{cfg.DataDir}, func(to raft.ServerID, req *raft.AppendEntriesRequest) bool {
+				cfg.Platform = dropping{onDisk(cfg.DataDir), func(to raft.ServerID, req *raft.AppendEntriesRequest) bool {
 					return cut.Load() && (changesNodes(req) || to == "n2" && req.LeaderCommitIndex > 0)
 				}}
 			}
 		})
 		c.transferTo(0)
 		c.stop(1)
-		state, flushed := filepath.Join(c.dirs[1], stateDir), filepath.Join(t.TempDir(), stateDir)
+		state, flushed := filepath.Join(c.dirs[1], datadir.StateDir), filepath.Join(t.TempDir(), datadir.StateDir)
 		if err := errors.Join(os.CopyFS(flushed, os.DirFS(state)), c.nodes[0].RemoveNode(t.Context(), "n4")); err != nil {
 			t.Fatal(err)
 		}
@@ -237,7 +238,7 @@ func TestARemovalThroughARestartedNodeNamesTheCurrentNode(t *testing.T) {
 // withCutOffN3 starts three nodes with n1 as the leader, and sets cut. While cut is true, n3 gets heartbeats, but no entries or snapshots.
 func withCutOffN3(t *testing.T, cut *atomic.Bool, tune func(*Config)) *testCluster {
 	c := startCluster(t, 3, func(cfg *Config) {
-		cfg.Platform = withoutSnapshots{dropping{directory{cfg.DataDir}, func(to raft.ServerID, req *raft.AppendEntriesRequest) bool {
+		cfg.Platform = withoutSnapshots{dropping{onDisk(cfg.DataDir), func(to raft.ServerID, req *raft.AppendEntriesRequest) bool {
 			return to == "n3" && cut.Load() && len(req.Entries) > 0
 		}}, cut}
 		tune(cfg)
@@ -360,7 +361,7 @@ func TestALateRemovalSparesANewNodeUnlessItsCallerWaits(t *testing.T) {
 	for _, gone := range []bool{true, false} {
 		virtual.Run(t, fmt.Sprint("gone=", gone), func(t *testing.T) {
 			arrive, result := make(chan struct{}), make(chan error)
-			c := startCluster(t, 3, func(cfg *Config) { cfg.Platform = lateRemovals{virtualNetwork{directory{cfg.DataDir}}, arrive} })
+			c := startCluster(t, 3, func(cfg *Config) { cfg.Platform = lateRemovals{virtualNetwork{onDisk(cfg.DataDir)}, arrive} })
 			c.transferTo(0)
 			c.stop(2)
 			go func() { result <- c.nodes[1].RemoveNode(WithCaller(t.Context(), func() bool { return gone }), "n3") }()

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/onced/onced/cluster/datadir"
 	"github.com/onced/onced/cluster/logstore"
 	"github.com/onced/onced/cluster/peer"
 	"github.com/onced/onced/cluster/state"
@@ -76,19 +77,7 @@ func (s *storage) checkLog(visit func(*raft.Log) error) error {
 	}
 	// Raft may need the term of the state's last entry, even if the log no longer has that.
 	s.logs.SetLastIncluded(s.state.LastIncluded)
-	return verifyLog(s.logs, s.state.Applied(), visit)
-}
-
-// verifyLog checks and visits the entries after applied. visit may be nil.
-func verifyLog(logs *logstore.Store, applied uint64, visit func(*raft.Log) error) error {
-	first, err := logs.FirstIndex()
-	if err != nil {
-		return fmt.Errorf("check log: %w", err)
-	}
-	if applied == 0 && first > 1 {
-		return fmt.Errorf("the state is empty, and the log begins with entry %d: the state was lost. Put it back, or remove this node, and start it in an empty directory with --join or --await-bootstrap: see \"A disk is lost\" in docs/runbook.md", first)
-	}
-	return logs.Verify(applied+1, visit)
+	return datadir.VerifyLog(s.logs, s.state.Applied(), visit)
 }
 
 // checkStarted refuses a data directory that still has its identity, but has lost its log. Such a
@@ -109,14 +98,10 @@ func (s *storage) checkStarted(stable raft.StableStore) error {
 		return fmt.Errorf("check data directory: %w", err)
 	}
 	if !ran || last == 0 && s.state.Applied() == 0 {
-		return lostLogError(s.cfg.DataDir, s.cfg.NodeID)
+		return datadir.LostLogError(s.cfg.DataDir, s.cfg.NodeID)
 	}
 	s.marked = true
 	return nil
-}
-
-func lostLogError(dataDir, nodeID string) error {
-	return fmt.Errorf("data directory %s has lost its log, or log and state: is its volume mounted? Otherwise remove %s with `onced node remove %[2]s` on a running node and start this one empty, with --join or --await-bootstrap: see \"A disk is lost\" in docs/runbook.md", dataDir, nodeID)
 }
 
 func (s *storage) markStarted() error {

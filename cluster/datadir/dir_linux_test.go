@@ -1,4 +1,4 @@
-package cluster
+package datadir
 
 import (
 	"encoding/binary"
@@ -16,7 +16,7 @@ import (
 func TestFreeDiskSpaceAgreesWithDf(t *testing.T) {
 	// Not parallel: a forked process would briefly hold the file locks of the nodes that other tests open.
 	if os.Getenv("UNDER_STRACE") != "" {
-		fmt.Printf("%d bytes are free\n", *directory{"."}.DiskFree())
+		fmt.Printf("%d bytes are free\n", *Path(".").DiskFree())
 		return
 	}
 	virtiofs, err := binary.Append(nil, binary.NativeEndian, syscall.Statfs_t{Bsize: 1 << 20, Frsize: 4 << 10, Blocks: 1 << 24, Bfree: 1 << 19, Bavail: 1 << 18})

@@ -1,20 +1,19 @@
 //go:build !wasip1
 
-package cluster
+package datadir
 
 import (
 	"log/slog"
-	"path/filepath"
 	"slices"
 
 	"github.com/onced/onced/cluster/logstore"
 	"github.com/onced/onced/cluster/state"
 )
 
-// Preflight makes the checks of storage.open and Node.bootstrap on stores that are open only for reading.
+// Preflight makes the checks of cluster.Open on stores that are open only for reading.
 // Once opened for writing, Pebble and raft-wal create the files that they miss, and delete those that they do not list.
-func (d directory) Preflight(nodeID string, restored bool, log *slog.Logger) error {
-	statePath, logPath := filepath.Join(d.path, stateDir), filepath.Join(d.path, logDir)
+func (p Path) Preflight(nodeID string, restored bool, log *slog.Logger) error {
+	statePath, logPath := p.join(StateDir), p.join(LogDir)
 	names := slices.DeleteFunc(state.ForeignNames(statePath), func(name string) bool { return name == "lost+found" })
 	if len(names) > 0 {
 		log.Warn("the state directory has files that onced neither uses nor deletes: move them elsewhere", "dir", statePath, "names", names)
@@ -33,7 +32,7 @@ func (d directory) Preflight(nodeID string, restored bool, log *slog.Logger) err
 	defer logs.Close() // only read
 	replaced, err := end.CheckLog(logs)
 	if err == nil && !replaced {
-		err = verifyLog(logs, end.Index, nil)
+		err = VerifyLog(logs, end.Index, nil)
 	}
 	if err != nil {
 		return err
@@ -42,12 +41,12 @@ func (d directory) Preflight(nodeID string, restored bool, log *slog.Logger) err
 	if err != nil {
 		return err
 	}
-	if started, err := d.Started(); err != nil || !started {
+	if started, err := p.Started(); err != nil || !started {
 		return err
 	}
 	last, err := logs.LastIndex()
-	if err == nil && (last == 0 || replaced) && (!hasTerm || end.Index == 0) { // storage.checkStarted says why
-		return lostLogError(d.path, nodeID)
+	if err == nil && (last == 0 || replaced) && (!hasTerm || end.Index == 0) { // checkStarted in cluster says why
+		return LostLogError(string(p), nodeID)
 	}
 	return err
 }
