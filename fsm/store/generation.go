@@ -126,8 +126,8 @@ func (s *generations) dropLocked(g *generation) {
 func (s *generations) lookup(found []*generation, h uint64) (_ []*generation, moves uint64) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	var room [4]uint16
-	if tags := s.index.find(room[:0], h); len(tags) > 0 {
+	var buffer [4]uint16
+	if tags := s.index.find(buffer[:0], h); len(tags) > 0 {
 		for _, g := range slices.Backward(s.all) {
 			if slices.Contains(tags, g.tag()) {
 				found = append(found, g)

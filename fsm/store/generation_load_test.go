@@ -58,7 +58,7 @@ func TestNoKeyIsTakenForNewWhileTheStoreLoads(t *testing.T) {
 				asking.Go(func() {
 					do()
 					if loads.Load() {
-						t.Error("somebody was answered before the store had loaded")
+						t.Error("a read returned before the store had loaded")
 					}
 				})
 			}

@@ -300,15 +300,15 @@ func TestGoldenGenerations(t *testing.T) {
 	}
 	// What releases up to 0.1.0 wrote of row files.
 	show(append(generationPrefix(tableDeletedRow, 7), 0, 0, 1, 44), []byte{0, 0, 1, 144})
-	show(marked(7, 300, 400, 1<<62))
+	show(withRowFile(7, 300, 400, 1<<62))
 	frozen, err := os.ReadFile("testdata/generations.hex")
 	if got := hex.EncodeToString(all); err != nil || got != strings.ReplaceAll(string(frozen), "\n", "") {
 		t.Errorf("they are %s, %v: old stores would no longer be read", got, err)
 	}
 }
 
-// marked returns the mark of a row file.
-func marked(number, rows, had uint32, digest uint64) (key, value []byte) {
+// withRowFile returns the entry of a row file.
+func withRowFile(number, rows, had uint32, digest uint64) (key, value []byte) {
 	key = generationPrefix(tableRowFile, number)
 	value = binary.BigEndian.AppendUint32(make([]byte, HeaderSize), rows)
 	value = binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint32(value, had), digest)

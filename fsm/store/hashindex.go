@@ -13,7 +13,7 @@ import (
 //
 //	12 bits   choose one of 4,096 hash tables, the shards
 //	24 bits   are ignored
-//	28 bits   are the "mark", which a slot of that table stores beside the tag
+//	28 bits   are stored in a slot of that table, beside the tag: hashBits
 //
 // With 100 million keys, one new key in 11,000 agrees with a stored one in these bits, and costs a
 // read. For two such keys find returns the tags of both. A tag that was added twice is there twice.
@@ -28,32 +28,32 @@ const (
 	hashShardBits = 12
 	// minSlots is the size of the smallest table that is not empty.
 	minSlots = 8
-	// A slot is a little-endian number of 5 bytes: the mark in its low 28 bits, and the tag above.
-	slotSize = 5
-	markBits = 28
-	maxTags  = 1 << (8*slotSize - markBits)
+	// A slot is a little-endian number of 5 bytes: hashBits in its low 28 bits, and the tag above.
+	slotSize     = 5
+	hashBitCount = 28
+	maxTags      = 1 << (8*slotSize - hashBitCount)
 )
 
 // hashShard is a hash table with open addressing and linear probing: an entry is in its home slot,
-// or in the first free one after that. The size is a power of two. A free slot has the mark 0.
+// or in the first free one after that. The size is a power of two. In a free slot, hashBits is 0.
 type hashShard struct {
 	slots []byte
 	used  int
 }
 
-// locate returns the table of h, and the mark that stands for h in it.
-func (x *hashIndex) locate(h uint64) (t *hashShard, mark uint32) {
-	return &x.shards[h>>(64-hashShardBits)], max(uint32(h)%(1<<markBits), 1)
+// locate returns the table of h, and the bits that stand for h in it.
+func (x *hashIndex) locate(h uint64) (t *hashShard, hashBits uint32) {
+	return &x.shards[h>>(64-hashShardBits)], max(uint32(h)%(1<<hashBitCount), 1)
 }
 
 // find appends the tags under h to tags.
 func (x *hashIndex) find(tags []uint16, h uint64) []uint16 {
-	t, mark := x.locate(h)
+	t, hashBits := x.locate(h)
 	if t.used == 0 {
 		return tags
 	}
-	for at := t.home(mark); t.mark(at) != 0; at = t.next(at) {
-		if t.mark(at) == mark {
+	for at := t.home(hashBits); t.hashBits(at) != 0; at = t.next(at) {
+		if t.hashBits(at) == hashBits {
 			tags = append(tags, t.tag(at))
 		}
 	}
@@ -61,49 +61,49 @@ func (x *hashIndex) find(tags []uint16, h uint64) []uint16 {
 }
 
 func (x *hashIndex) add(h uint64, tag uint16) {
-	t, mark := x.locate(h)
+	t, hashBits := x.locate(h)
 	if (t.used+1)*4 > t.size()*3 {
 		t.grow()
 	}
-	t.add(mark, tag)
+	t.add(hashBits, tag)
 }
 
 // remove removes one entry with this hash and tag.
 func (x *hashIndex) remove(h uint64, tag uint16) {
-	t, mark := x.locate(h)
+	t, hashBits := x.locate(h)
 	if t.used == 0 {
 		return
 	}
-	for at := t.home(mark); t.mark(at) != 0; at = t.next(at) {
-		if t.mark(at) == mark && t.tag(at) == tag {
+	for at := t.home(hashBits); t.hashBits(at) != 0; at = t.next(at) {
+		if t.hashBits(at) == hashBits && t.tag(at) == tag {
 			t.clear(at)
 			return
 		}
 	}
 }
 
-func (t *hashShard) size() int            { return len(t.slots) / slotSize }
-func (t *hashShard) home(mark uint32) int { return int(mark) & (t.size() - 1) }
-func (t *hashShard) next(at int) int      { return (at + 1) & (t.size() - 1) }
-func (t *hashShard) mark(at int) uint32 {
-	return binary.LittleEndian.Uint32(t.slots[at*slotSize:]) % (1 << markBits)
+func (t *hashShard) size() int                { return len(t.slots) / slotSize }
+func (t *hashShard) home(hashBits uint32) int { return int(hashBits) & (t.size() - 1) }
+func (t *hashShard) next(at int) int          { return (at + 1) & (t.size() - 1) }
+func (t *hashShard) hashBits(at int) uint32 {
+	return binary.LittleEndian.Uint32(t.slots[at*slotSize:]) % (1 << hashBitCount)
 }
 func (t *hashShard) tag(at int) uint16 {
 	return binary.LittleEndian.Uint16(t.slots[at*slotSize+3:]) >> 4 // bits 28 to 39 of the slot
 }
 
-func (t *hashShard) set(at int, mark uint32, tag uint16) {
-	binary.LittleEndian.PutUint32(t.slots[at*slotSize:], mark|uint32(tag)<<markBits)
+func (t *hashShard) set(at int, hashBits uint32, tag uint16) {
+	binary.LittleEndian.PutUint32(t.slots[at*slotSize:], hashBits|uint32(tag)<<hashBitCount)
 	t.slots[at*slotSize+4] = byte(tag >> 4)
 }
 
 // add adds an entry. There must be a free slot.
-func (t *hashShard) add(mark uint32, tag uint16) {
-	at := t.home(mark)
-	for t.mark(at) != 0 {
+func (t *hashShard) add(hashBits uint32, tag uint16) {
+	at := t.home(hashBits)
+	for t.hashBits(at) != 0 {
 		at = t.next(at)
 	}
-	t.set(at, mark, tag)
+	t.set(at, hashBits, tag)
 	t.used++
 }
 
@@ -111,8 +111,8 @@ func (t *hashShard) grow() {
 	old := *t
 	*t = hashShard{slots: make([]byte, max(2*old.size(), minSlots)*slotSize)}
 	for at := range old.size() {
-		if mark := old.mark(at); mark != 0 {
-			t.add(mark, old.tag(at))
+		if hashBits := old.hashBits(at); hashBits != 0 {
+			t.add(hashBits, old.tag(at))
 		}
 	}
 }
@@ -121,10 +121,10 @@ func (t *hashShard) grow() {
 // a search for it would pass the gap.
 func (t *hashShard) clear(gap int) {
 	mask := t.size() - 1
-	for at := t.next(gap); t.mark(at) != 0; at = t.next(at) {
+	for at := t.next(gap); t.hashBits(at) != 0; at = t.next(at) {
 		// If the entry's home is after the gap, a search for it does not pass the gap.
-		if home := t.home(t.mark(at)); (at-home)&mask >= (at-gap)&mask {
-			t.set(gap, t.mark(at), t.tag(at))
+		if home := t.home(t.hashBits(at)); (at-home)&mask >= (at-gap)&mask {
+			t.set(gap, t.hashBits(at), t.tag(at))
 			gap = at
 		}
 	}
@@ -151,7 +151,7 @@ type hashFiller struct {
 
 func (f *hashFiller) add(h uint64, tag uint16) {
 	i := h >> (64 - fillPartBits)
-	f.parts[i] = append(f.parts[i], h&^((maxTags-1)<<markBits)|uint64(tag)<<markBits)
+	f.parts[i] = append(f.parts[i], h&^((maxTags-1)<<hashBitCount)|uint64(tag)<<hashBitCount)
 	if len(f.parts[i]) == fillAtOnce {
 		f.flushPart(int(i))
 	}
@@ -168,7 +168,7 @@ func (f *hashFiller) flushPart(i int) {
 	defer f.index.filling[i].Unlock()
 	f.index.prefetch(f.parts[i])
 	for _, h := range f.parts[i] {
-		f.index.add(h, uint16(h>>markBits%maxTags))
+		f.index.add(h, uint16(h>>hashBitCount%maxTags))
 	}
 	f.parts[i] = f.parts[i][:0]
 }
@@ -179,9 +179,9 @@ func (f *hashFiller) flushPart(i int) {
 //go:noinline
 func (x *hashIndex) prefetch(hashes []uint64) (sum uint16) {
 	for _, h := range hashes {
-		t, mark := x.locate(h)
+		t, hashBits := x.locate(h)
 		if len(t.slots) > 0 {
-			sum += t.tag(t.home(mark))
+			sum += t.tag(t.home(hashBits))
 		}
 	}
 	return sum

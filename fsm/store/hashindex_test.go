@@ -7,7 +7,7 @@ import (
 	"testing"
 )
 
-// someHashes returns hashes that sometimes share a table, and a mark.
+// someHashes returns hashes that sometimes share a table, and their hashBits.
 func someHashes(n int) []uint64 {
 	all := make([]uint64, n)
 	for i := range all {
@@ -91,7 +91,7 @@ func TestHashIndexWithoutAnything(t *testing.T) {
 	if len(x.find(nil, 7))+len(x.find(nil, 0)) > 0 {
 		t.Error("an empty index has something")
 	}
-	x.add(0, 9) // a mark of its own, as 0 is a free slot
+	x.add(0, 9) // it gets other hashBits, as 0 is a free slot
 	if got := x.find(nil, 0); !slices.Equal(got, []uint16{9}) {
 		t.Errorf("under 0: %v", got)
 	}

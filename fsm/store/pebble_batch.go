@@ -50,8 +50,8 @@ func (w *pebbleBatch) noteStored(key []byte, size int) {
 	if w.loading.wait() != nil { // the commit returns this error
 		return
 	}
-	var room [4]*generation
-	if found, _ := w.generations.lookup(room[:0], w.generations.hash(key)); len(found) == 1 {
+	var buffer [4]*generation
+	if found, _ := w.generations.lookup(buffer[:0], w.generations.hash(key)); len(found) == 1 {
 		w.locations[string(key)] = location{found[0], len(key) + size}
 	}
 }

@@ -90,7 +90,7 @@ func (p *Pebble) Walk() iter.Seq2[Pair, error] {
 	return sequence(func(yield func(Pair) bool) error {
 		snapshot := p.db.NewSnapshot()
 		defer snapshot.Close()
-		marks, err := rowsMarks(snapshot) // a mark names a row file
+		entries, err := rowFileEntries(snapshot) // an entry names a row file
 		if err != nil {
 			return err
 		}
@@ -100,7 +100,7 @@ func (p *Pebble) Walk() iter.Seq2[Pair, error] {
 			}
 		}
 		parts := []iter.Seq2[Pair, error]{scanRange(snapshot, nil, []byte{firstInGeneration})}
-		for _, m := range marks {
+		for _, m := range entries {
 			parts = append(parts, p.rows(snapshot, m, false)) // not sorted by key, which is faster
 		}
 		parts = append(parts, scanRange(snapshot, []byte{tableGeneration}, nil))

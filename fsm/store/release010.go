@@ -26,7 +26,7 @@ import (
 // of a table and the number of a generation:
 //
 //	'x' number reference  tableDeletedRow: the row at this place of the file counts as deleted
-//	'y' number            tableRowFile: the "mark" that says that the file exists. Its value has the
+//	'y' number            tableRowFile: the entry that says that the file exists. Its value has the
 //	                      number of rows (4 bytes), of keys that the generation ever got (4), and the
 //	                      file's digest (8). A checksum comes first (see Seal)
 //	'z' number key        tableGeneration: a row in Pebble. The import writes these
@@ -41,12 +41,12 @@ func (p *Pebble) rowsPath(number uint32) string {
 	return p.fs.PathJoin(p.dir, fmt.Sprintf("generation-%010d%s", number, rowsSuffix))
 }
 
-type rowsMark struct { // what a key 'y' says about its row file
+type rowFileEntry struct { // what a key 'y' says about its row file
 	number, rows uint32
 	digest       uint64
 }
 
-func rowsMarks(r pebble.Reader) (marks []rowsMark, err error) {
+func rowFileEntries(r pebble.Reader) (entries []rowFileEntry, err error) {
 	for p, err := range scanRange(r, []byte{tableRowFile}, []byte{tableGeneration}) { // all keys 'y'
 		if err != nil {
 			return nil, err
@@ -54,21 +54,21 @@ func rowsMarks(r pebble.Reader) (marks []rowsMark, err error) {
 		if len(p.Key) != prefixSize {
 			return nil, anotherVersion(p.Key)
 		}
-		mark, err := Unseal(p)
+		entry, err := Unseal(p)
 		if err != nil {
 			return nil, err
 		}
-		if len(mark) != 4+4+8 {
+		if len(entry) != 4+4+8 {
 			return nil, Corrupt(p.Key, "it is too long or too short")
 		}
-		marks = append(marks, rowsMark{generationNumber(p.Key), binary.BigEndian.Uint32(mark), binary.BigEndian.Uint64(mark[8:])})
+		entries = append(entries, rowFileEntry{generationNumber(p.Key), binary.BigEndian.Uint32(entry), binary.BigEndian.Uint64(entry[8:])})
 	}
-	return marks, nil
+	return entries, nil
 }
 
 // rows yields the rows of a row file that have not been deleted. With byKey they come in the order of
 // their keys. Otherwise they come in that of the file, which is faster.
-func (p *Pebble) rows(r pebble.Reader, m rowsMark, byKey bool) iter.Seq2[Pair, error] {
+func (p *Pebble) rows(r pebble.Reader, m rowFileEntry, byKey bool) iter.Seq2[Pair, error] {
 	return sequence(func(yield func(Pair) bool) error {
 		f, err := rowfile.Open(p.fs, p.rowsPath(m.number))
 		if err != nil {
@@ -109,14 +109,14 @@ func (p *Pebble) rows(r pebble.Reader, m rowsMark, byKey bool) iter.Seq2[Pair, e
 
 // importRowFiles brings the rows of all row files back into Pebble, one generation after the other.
 func (p *Pebble) importRowFiles() error {
-	marks, err := rowsMarks(p.db)
+	entries, err := rowFileEntries(p.db)
 	if err != nil {
 		return err
 	}
-	p.loading.total.Store(int64(len(marks)))
-	for i, m := range marks {
+	p.loading.total.Store(int64(len(entries)))
+	for i, m := range entries {
 		if i%10 == 0 {
-			p.events.log.Info("keys that an earlier release stored in files of its own are read back", "generations", len(marks), "done", i)
+			p.events.log.Info("keys that an earlier release stored in files of its own are read back", "generations", len(entries), "done", i)
 		}
 		if err := p.importRowFile(m); err != nil {
 			return fmt.Errorf("read generation %d back: %w", m.number, err)
@@ -136,7 +136,7 @@ func (p *Pebble) importRowFiles() error {
 // Pebble ingests the three in one step, and then the row file is deleted. Before that step the
 // store is as the old release left it, and after it the row file is no longer needed. So the
 // process may be killed at any time.
-func (p *Pebble) importRowFile(m rowsMark) error {
+func (p *Pebble) importRowFile(m rowFileEntry) error {
 	from, to := generationPrefix(tableGeneration, m.number), generationPrefix(tableGeneration, m.number+1)
 	for _, err := range scanRange(p.db, from, to) { // Pebble must have no key of this generation yet
 		return cmp.Or(err, Corrupt(from, "its generation has a row file"))
@@ -166,7 +166,7 @@ func (p *Pebble) importRowFile(m rowsMark) error {
 	return p.fs.Remove(p.rowsPath(m.number))
 }
 
-func (p *Pebble) copyRows(w *sstable.Writer, m rowsMark) error {
+func (p *Pebble) copyRows(w *sstable.Writer, m rowFileEntry) error {
 	var key []byte
 	for row, err := range p.rows(p.db, m, true) { // by key, as an sstable needs them
 		if p.loading.stop.Load() {

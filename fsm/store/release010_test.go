@@ -195,12 +195,12 @@ func TestDamageToWhatTheReleaseStored(t *testing.T) {
 	second := generationPrefix(tableRowFile, 2)
 	for _, test := range []struct {
 		name   string
-		damage func(t *testing.T, db *pebble.DB, fs vfs.FS, mark []byte) error
+		damage func(t *testing.T, db *pebble.DB, fs vfs.FS, entry []byte) error
 		says   string
 	}{
-		{"a bit of a mark flips", func(_ *testing.T, db *pebble.DB, _ vfs.FS, mark []byte) error {
-			mark[5] ^= 4
-			return db.Set(second, mark, pebble.NoSync)
+		{"a bit of an entry flips", func(_ *testing.T, db *pebble.DB, _ vfs.FS, entry []byte) error {
+			entry[5] ^= 4
+			return db.Set(second, entry, pebble.NoSync)
 		}, "digest differs"},
 		{"the file of another generation", func(t *testing.T, _ *pebble.DB, fs vfs.FS, _ []byte) error {
 			putFile(t, fs, path(2), content(t, fs, path(3)))
@@ -227,10 +227,10 @@ func TestDamageToWhatTheReleaseStored(t *testing.T) {
 			disk, _ := releasedStore(t)
 			db, err := pebble.Open("db", damaging(t, disk))
 			check(t, err)
-			mark, held, err := db.Get(second)
+			entry, held, err := db.Get(second)
 			check(t, err)
-			mark = bytes.Clone(mark)
-			check(t, errors.Join(held.Close(), test.damage(t, db, disk, mark), db.Flush(), db.Close()))
+			entry = bytes.Clone(entry)
+			check(t, errors.Join(held.Close(), test.damage(t, db, disk, entry), db.Flush(), db.Close()))
 			told := make(chan error, 1)
 			p, err := OpenPebble("db", PebbleOptions{FS: disk, OnFatal: func(err error) { told <- err }})
 			check(t, err)

@@ -35,10 +35,10 @@ func TestAStoreThatCannotBeWrittenOutCanBeClosed(t *testing.T) {
 	_ = p.Close() // it returns
 }
 
-// full is a disk without room for files whose names end with suffix, until room is true.
-func full(suffix string, room *atomic.Bool) vfs.FS {
+// full is a disk without space for files whose names end with suffix, until hasSpace is true.
+func full(suffix string, hasSpace *atomic.Bool) vfs.FS {
 	return errorfs.Wrap(vfs.NewMem(), errorfs.InjectorFunc(func(op errorfs.Op) error {
-		if !room.Load() && op.Kind == errorfs.OpFileWrite && strings.HasSuffix(op.Path, suffix) {
+		if !hasSpace.Load() && op.Kind == errorfs.OpFileWrite && strings.HasSuffix(op.Path, suffix) {
 			return syscall.ENOSPC
 		}
 		return nil
