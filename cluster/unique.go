@@ -11,6 +11,7 @@ import (
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/jsonbody"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // This file says which unique fields apply to a request at this node. fsm/unique.go has the cluster's list,
@@ -124,7 +125,7 @@ func StoredUniques(r *fsm.Resource, field string) (uniques []*fsm.Unique, _ erro
 	if err != nil {
 		return nil, err
 	}
-	err = jsonbody.EachAt(body, "data", func(data jsontext.Value) (err error) { // the body is that of the create's response
+	err = jsonbody.EachAt(body, protocol.ResourceData, func(data jsontext.Value) (err error) {
 		uniques, err = UniquesOf(data, []string{field}, fsm.MaxIndexedValues)
 		return err
 	})

@@ -128,7 +128,7 @@ func answerOf(kind history.Kind, status int, header http.Header, body []byte) (*
 			a.Digest, a.Owner = Digest(status, header, body), ownerIn(body)
 		}
 		if kind == history.Create && status == http.StatusCreated {
-			a.Resource = strings.TrimPrefix(header.Get("Location"), "/resources/")
+			a.Resource = strings.TrimPrefix(header.Get("Location"), protocol.ResourcesPath)
 		}
 		return a, nil
 	case history.Resource:
@@ -153,13 +153,11 @@ func answerOf(kind history.Kind, status int, header http.Header, body []byte) (*
 // resourceDigest turns the answer to GET /resources/ID into the digest of the 201 that created the
 // resource, so that the two can be compared. The body is the same, and Location follows from the id.
 func resourceDigest(header http.Header, body []byte) string {
-	var made struct {
-		ID string `json:"id"`
-	}
-	if err := json.Unmarshal(body, &made); err != nil {
+	id, _, ok := protocol.CutResource(body)
+	if !ok {
 		return "malformed"
 	}
-	kept := http.Header{"Location": {"/resources/" + made.ID}, "Content-Type": header["Content-Type"]}
+	kept := http.Header{"Location": {protocol.ResourcesPath + string(id)}, "Content-Type": header["Content-Type"]}
 	return Digest(http.StatusCreated, kept, body)
 }
 

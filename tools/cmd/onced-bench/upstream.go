@@ -16,6 +16,8 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
+
+	"github.com/onced/onced/internal/protocol"
 )
 
 const (
@@ -89,7 +91,7 @@ func (c *charges) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusBadRequest)
 		return
 	}
-	answer := fmt.Appendf(make([]byte, 0, len(data)+64), `{"id":"%036d","data":%s}`, c.made.Add(1), data)
+	answer := protocol.EncodeResource(fmt.Sprintf("%036d", c.made.Add(1)), data)
 	if size, err := strconv.Atoi(r.Header.Get(sizeHeader)); err == nil && size <= maxCharge {
 		answer = append(answer[:len(answer)-len("}")], receiptField...)
 		answer = append(appendRandomText(slices.Grow(answer, max(0, size)), size-len(answer)-len(`"}`)), `"}`...)

@@ -14,6 +14,7 @@ import (
 	"net"
 	"strconv"
 
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/tools/internal/rawhttp"
 )
 
@@ -297,13 +298,8 @@ func (o *operator) finishHeaders() {
 // checkCreated checks that the body of an answer is {"id":"…","data":data}. POST /create and the
 // service behind the gateway both answer in this form.
 func checkCreated(a rawhttp.Answer, data []byte) (outcome, error) {
-	const before, between, idLen = `{"id":"`, `","data":`, 36
-	body, found := bytes.CutPrefix(bytes.TrimSuffix(a.Body, []byte("\n")), []byte(before))
-	if found && len(body) > idLen {
-		body, found = bytes.CutPrefix(body[idLen:], []byte(between))
-	}
-	body, closed := bytes.CutSuffix(body, []byte("}"))
-	if !found || !closed || !bytes.Equal(body, data) {
+	id, got, ok := protocol.CutResource(bytes.TrimSuffix(a.Body, []byte("\n")))
+	if !ok || len(id) != 36 || !bytes.Equal(got, data) {
 		return wrong, fmt.Errorf("create with data %.200q answered %.200q", data, a.Body)
 	}
 	return done, nil
