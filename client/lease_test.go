@@ -95,15 +95,15 @@ func TestAClaimThatExpiresOnItsWayIsReleased(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		once := newOnce()
 		c := before(t, func(call string, pass func()) bool {
-			responses := true
+			responding := true
 			if call == "claim" {
 				once(func() {
 					pass()
 					awaitUnknown(t, "on-its-way")
-					responses = false
+					responding = false
 				})
 			}
-			return responses
+			return responding
 		})
 		charge := func(context.Context, client.Claim) (string, error) { return "charged", nil }
 		if got, err := client.Do(patient(t), c, "on-its-way", charge, client.DoOptions{Lease: 3 * time.Second}); got != "charged" || err != nil {

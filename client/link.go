@@ -78,12 +78,12 @@ func (c *Client) sendOnLink(ctx context.Context, n *node, q *request, token stri
 	if replayed, retryAfter, _ := strings.Cut(a.Headers, "\n"); replayed != "" || retryAfter != "" { // as in api/link.go
 		header = http.Header{protocol.ReplayedHeader: {replayed}, "Retry-After": {retryAfter}}
 	}
-	responded, failed := c.responseOf(a.Status, header, a.Body)
+	response, failed := c.responseOf(a.Status, header, a.Body)
 	// The address may lead to several nodes, so a new connection may do better. But handshakes would add to an overload.
 	if a.Status == http.StatusServiceUnavailable && !failed.isOverload() {
 		n.retireLink(l)
 	}
-	return responded, failed
+	return response, failed
 }
 
 // onlyCancelled reports whether a create on l has failed only because its caller left, as when a browser

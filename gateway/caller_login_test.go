@@ -61,7 +61,7 @@ func TestAnotherHostGetsOnlyTheToken(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		service, issuer, log := startAccounts(t), startAccounts(t), new(lockedBuffer)
-		issuer.answerWith(func(w http.ResponseWriter, _ *http.Request) {
+		issuer.respondWith(func(w http.ResponseWriter, _ *http.Request) {
 			w.Header().Set("Cache-Control", "no-store")
 			w.Header().Set("Set-Cookie", "issuer=1")
 			fmt.Fprint(w, `{"sub":"ann"}`)
@@ -140,7 +140,7 @@ func TestAHeaderThatFailsTheIdentityRequestIsLeftOut(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		service := startAccounts(t)
 		g := startRig(t, 1, service.asking)
-		service.answerWith(func(w http.ResponseWriter, r *http.Request) {
+		service.respondWith(func(w http.ResponseWriter, r *http.Request) {
 			if r.Header.Get("X-Pages") != "" && r.Header.Get("X-Pages-Version") != "new" {
 				w.WriteHeader(http.StatusConflict)
 			}
@@ -157,7 +157,7 @@ func TestAPassingErrorLeavesNoHeaderOut(t *testing.T) {
 		service := startAccounts(t)
 		g := startRig(t, 1, service.asking)
 		var asked atomic.Int32
-		service.answerWith(func(w http.ResponseWriter, r *http.Request) {
+		service.respondWith(func(w http.ResponseWriter, r *http.Request) {
 			w.Header().Set("Cache-Control", "no-store")
 			if asked.Add(1) == 2 {
 				w.WriteHeader(http.StatusLocked)
@@ -204,7 +204,7 @@ func TestAnotherHostGetsCookiesOnlyIfCallerHeadersListsThem(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		service, login := startAccounts(t), startAccounts(t)
-		login.answerWith(func(w http.ResponseWriter, r *http.Request) {
+		login.respondWith(func(w http.ResponseWriter, r *http.Request) {
 			if r.Header.Get("Cookie") == "" {
 				w.WriteHeader(http.StatusUnauthorized)
 				return
@@ -226,7 +226,7 @@ func TestAnIdentityRequestMayWaitAsLongAsARequest(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		service := startAccounts(t)
 		g := startRig(t, 1, service.asking)
-		service.answerWith(func(w http.ResponseWriter, _ *http.Request) {
+		service.respondWith(func(w http.ResponseWriter, _ *http.Request) {
 			time.Sleep(5500 * time.Millisecond) // behind slow charges
 			fmt.Fprint(w, `{"sub":"ann"}`)
 		})
@@ -274,7 +274,7 @@ func TestWhenAnIdentityIsCached(t *testing.T) {
 			{"Cache-Control: private, max-age=600", "Cookie: s=1", 1},
 			{"Cache-Control: private, max-age=600", "Cookie: s=%d", 2},
 		} {
-			service.answerWith(func(w http.ResponseWriter, _ *http.Request) {
+			service.respondWith(func(w http.ResponseWriter, _ *http.Request) {
 				name, value, _ := strings.Cut(c.response, ": ")
 				w.Header().Set(name, value)
 				fmt.Fprint(w, `{"sub":"ann"}`)
@@ -298,7 +298,7 @@ func TestRequestsThatWaitGetNoCookieAndNoUncacheableID(t *testing.T) {
 			service, arrived := startAccounts(t), make(chan struct{})
 			g := startRig(t, 1, service.asking)
 			var asked, cookies atomic.Int32
-			service.answerWith(func(w http.ResponseWriter, _ *http.Request) {
+			service.respondWith(func(w http.ResponseWriter, _ *http.Request) {
 				holdUntil(t, arrived)
 				w.Header().Set("Cache-Control", control)
 				w.Header().Set("Set-Cookie", fmt.Sprint("s=", asked.Add(1)))

@@ -22,10 +22,10 @@ import (
 type accounts struct {
 	url *url.URL
 
-	mu        sync.Mutex
-	me        http.HandlerFunc // answers questions instead, if it is set
-	questions []hit
-	charges   int
+	mu      sync.Mutex
+	me      http.HandlerFunc // responds to identity requests instead, if it is set
+	lookups []hit
+	charges int
 }
 
 func startAccounts(t *testing.T) *accounts {
@@ -38,21 +38,21 @@ func startAccounts(t *testing.T) *accounts {
 func (a *accounts) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	user, _, valid := strings.Cut(strings.TrimPrefix(r.Header.Get("Authorization"), "Bearer "), ".")
 	a.mu.Lock()
-	me, isQuestion := a.me, r.URL.Path == "/me"
-	if isQuestion {
-		a.questions = append(a.questions, hit{r.Method, r.RequestURI, "", r.Host, r.Header.Clone()})
+	me, isLookup := a.me, r.URL.Path == "/me"
+	if isLookup {
+		a.lookups = append(a.lookups, hit{r.Method, r.RequestURI, "", r.Host, r.Header.Clone()})
 	} else {
 		a.charges++
 	}
 	charges := a.charges
 	a.mu.Unlock()
 	switch {
-	case isQuestion && me != nil:
+	case isLookup && me != nil:
 		me(w, r)
 	case !valid:
 		w.Header().Set("WWW-Authenticate", `Bearer error="invalid_token"`)
 		w.WriteHeader(http.StatusUnauthorized)
-	case isQuestion:
+	case isLookup:
 		fmt.Fprintf(w, `{"sub":%q}`, user)
 	default:
 		w.WriteHeader(http.StatusCreated)
@@ -60,16 +60,16 @@ func (a *accounts) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-func (a *accounts) answerWith(me http.HandlerFunc) {
+func (a *accounts) respondWith(me http.HandlerFunc) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.me = me
 }
 
-func (a *accounts) seen() (questions []hit, charges int) {
+func (a *accounts) seen() (lookups []hit, charges int) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	return slices.Clone(a.questions), a.charges
+	return slices.Clone(a.lookups), a.charges
 }
 
 func (a *accounts) asking(c *Config) { c.Upstreams, c.Default.CallerURL = []*url.URL{a.url}, "/me" }
@@ -106,8 +106,8 @@ func TestARetryWithARenewedTokenIsARetry(t *testing.T) {
 		}
 		cancel("ann", "next").wantsProblem(401, "unauthenticated")
 		g.send(0, post("/charges", "k", "x")).wantsProblem(401, "unauthenticated")
-		if questions, charges := service.seen(); charges != 2 || len(questions) != 7 { // 5 tokens, and a refusal is asked about again
-			t.Errorf("%d charges, %d questions", charges, len(questions))
+		if lookups, charges := service.seen(); charges != 2 || len(lookups) != 7 { // 5 tokens, and a refusal is asked about again
+			t.Errorf("%d charges, %d identity requests", charges, len(lookups))
 		}
 	})
 }
@@ -117,7 +117,7 @@ func TestWithoutACallerNothingIsClaimed(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		service, log := startAccounts(t), new(lockedBuffer)
 		g := startRig(t, 1, func(c *Config) { service.asking(c); c.Log = slog.New(slog.NewTextHandler(log, nil)) })
-		answer := func(status int, body string) http.HandlerFunc {
+		response := func(status int, body string) http.HandlerFunc {
 			return func(w http.ResponseWriter, _ *http.Request) {
 				w.Header().Set("Location", "/login")
 				w.WriteHeader(status)
@@ -125,18 +125,18 @@ func TestWithoutACallerNothingIsClaimed(t *testing.T) {
 			}
 		}
 		for _, body := range []string{``, `null`, `{}`, `{"sub":null}`, `{"sub":""}`, `{"authenticated":false}`} { // the login has ended
-			service.answerWith(answer(200, body))
+			service.respondWith(response(200, body))
 			g.send(0, as("ann.1", "k")).wantsProblem(401, "unauthenticated")
 		}
 		for _, body := range []string{`{"sub":true}`, `{"sub":{}}`, `<html>`, `{"sub":"ann","x":"` + strings.Repeat("x", 64<<10) + `"}`} {
-			service.answerWith(answer(200, body))
+			service.respondWith(response(200, body))
 			g.send(0, as("ann.1", "k")).wantsProblem(503, "unavailable").wantsHeader("Retry-After", "1")
 		}
 		for status, want := range map[int]int{302: 401, 403: 403, 404: 503, 429: 503, 500: 503} {
-			service.answerWith(answer(status, `{"sub":"ann"}`))
+			service.respondWith(response(status, `{"sub":"ann"}`))
 			g.send(0, as("ann.1", "k")).wants(want)
 		}
-		service.answerWith(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
+		service.respondWith(func(_ http.ResponseWriter, r *http.Request) { <-r.Context().Done() })
 		g.send(0, as("ann.1", "k")).wantsProblem(503, "unavailable")
 		if _, charges := service.seen(); charges != 0 || g.nodes[0].Meta().Fence != 0 {
 			t.Errorf("%d charges, %d claims", charges, g.nodes[0].Meta().Fence)
@@ -147,12 +147,12 @@ func TestWithoutACallerNothingIsClaimed(t *testing.T) {
 	})
 }
 
-func TestRequestsShareAQuestionUntilItIsOld(t *testing.T) {
+func TestRequestsShareALookupUntilItIsOld(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		service, arrived := startAccounts(t), make(chan struct{})
 		g := startRig(t, 1, service.asking)
-		service.answerWith(func(w http.ResponseWriter, _ *http.Request) {
+		service.respondWith(func(w http.ResponseWriter, _ *http.Request) {
 			holdUntil(t, arrived)
 			_, _ = io.WriteString(w, `{"sub":"ann"}`)
 		})
@@ -163,16 +163,16 @@ func TestRequestsShareAQuestionUntilItIsOld(t *testing.T) {
 		eventually.True(t, "all requests to arrive", func() bool { return g.gateways[0].inFlight.Load() == 8 })
 		close(arrived)
 		requests.Wait()
-		if questions, charges := service.seen(); len(questions) != 1 || charges != 8 {
-			t.Errorf("%d questions, %d charges", len(questions), charges)
+		if lookups, charges := service.seen(); len(lookups) != 1 || charges != 8 {
+			t.Errorf("%d identity requests, %d charges", len(lookups), charges)
 		}
 		time.Sleep(time.Minute)
-		service.answerWith(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusUnauthorized) })
+		service.respondWith(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusUnauthorized) })
 		g.send(0, as("ann.1", "0")).wants(401) // the token is revoked
 	})
 }
 
-func TestMistakesAboutCallers(t *testing.T) {
+func TestErrorsAboutCallers(t *testing.T) {
 	for want, s := range map[string]Settings{
 		"use a path of the service":                            {CallerURL: "me"},
 		`"//issuer/me": use a path`:                            {CallerURL: "//issuer/me"},

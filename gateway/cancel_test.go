@@ -79,14 +79,14 @@ func TestARequestThatHasBegunCannotBeCancelled(t *testing.T) {
 	})
 }
 
-// TestTheServiceIsAskedAboutARequestThatIsCancelled: its answer was lost.
+// TestTheServiceIsAskedAboutARequestThatIsCancelled: its response was lost.
 func TestTheServiceIsAskedAboutARequestThatIsCancelled(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		service := startLedger(t)
 		g := startRig(t, 1, func(c *Config) { service.settling(c); cancellable(c) })
 		g.gateways[0].settleTime = 0
-		service.answerWith(says("pending"))
+		service.respondWith(says("pending"))
 		for how, wants := range map[string]func(*reply){
 			"lost-after":  func(r *reply) { r.wantsProblem(409, "completed") },
 			"lost-before": func(r *reply) { r.wants(200) },
@@ -95,9 +95,9 @@ func TestTheServiceIsAskedAboutARequestThatIsCancelled(t *testing.T) {
 			if p := g.send(0, cancelling("/charges", how)).wantsProblem(409, "outcome-unknown"); !strings.Contains(p.body, `"retryable":true`) {
 				t.Errorf("the problem is %s", p.body)
 			}
-			service.answerWith(nil)
+			service.respondWith(nil)
 			wants(g.send(0, withWait(cancelling("/charges", how))))
-			service.answerWith(says("pending"))
+			service.respondWith(says("pending"))
 		}
 		service.wantsRuns(1)
 	})
@@ -152,11 +152,11 @@ func TestTheRouteThatRanIsAskedAboutItsAttempt(t *testing.T) {
 			c.Default.Settle = "/another"
 		})
 		g.gateways[0].settleTime = 50 * time.Millisecond
-		service.answerWith(says("pending"))
+		service.respondWith(says("pending"))
 		g.send(0, charge("/refunds/?how=lost-after", "k")).wantsProblem(504, "outcome-unknown")
 		g.send(0, charge("/refunds?how=lost-after", "k")).wantsProblem(409, "outcome-unknown")
 		g.send(0, cancelling("/charges", "k")).wantsProblem(409, "outcome-unknown")
-		service.answerWith(nil)
+		service.respondWith(nil)
 		g.send(0, charge("/refunds?how=lost-after", "k", "Prefer", "wait=30")).wants(201).replay()
 		service.wantsRuns(1)
 	})

@@ -19,7 +19,7 @@ import (
 )
 
 // tenants starts a service that has a database for each host and X-Tenant. It charges and then
-// answers 500, and follows the rules of settle at /outcome.
+// responds with 500, and follows the rules of settle at /outcome.
 func tenants(t *testing.T) []*url.URL {
 	var done sync.Map
 	server := virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -37,7 +37,7 @@ func tenants(t *testing.T) []*url.URL {
 	return []*url.URL{at}
 }
 
-func TestAQuestionReachesTheTenantOfItsRequest(t *testing.T) {
+func TestAnOutcomeCheckReachesTheTenantOfItsRequest(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		service := tenants(t)
@@ -62,7 +62,7 @@ func TestAQuestionReachesTheTenantOfItsRequest(t *testing.T) {
 		}
 		a := &attempt{Gateway: g.gateways[0], Key: fsm.Key{Namespace: identity.DefaultNamespace, Key: "old"}, Record: o.Record, settings: g.gateways[0].routes[0]}
 		if f := a.check(t.Context()); f.settlement != nil || !strings.Contains(f.text, "Host was not stored") {
-			t.Errorf("the question has found %+v", f)
+			t.Errorf("the outcome check has found %+v", f)
 		}
 		if f := a.readCheck(&http.Response{StatusCode: http.StatusMovedPermanently}); !strings.Contains(f.text, "name them in settle-repeat") {
 			t.Errorf("after a redirect it has found %+v", f)

@@ -11,7 +11,7 @@ import (
 )
 
 // TestNothingFollowsARequestWithoutAClearEnd sends a second request, which a proxy could take for a
-// part of the first. The service answers 103 first.
+// part of the first. The service responds with 103 first.
 func TestNothingFollowsARequestWithoutAClearEnd(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
-// obedient starts a service that answers with the status in the request's header Status, and with
+// obedient starts a service that responds with the status in the request's header Status, and with
 // each header of the request that begins with Say-.
 func obedient(t *testing.T) func(*Config) {
 	server := virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -29,7 +29,7 @@ func obedient(t *testing.T) func(*Config) {
 	return func(c *Config) { c.Upstreams = []*url.URL{at} }
 }
 
-func TestAnAnswerThatSaysTryAgainIsNotFinal(t *testing.T) {
+func TestAResponseThatSaysTryAgainIsNotFinal(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		service := obedient(t)
@@ -41,9 +41,9 @@ func TestAnAnswerThatSaysTryAgainIsNotFinal(t *testing.T) {
 			}
 		})
 		for i, c := range []struct {
-			path    string
-			answers []string // status, and Onced-Outcome
-			want    string   // the record in the end
+			path      string
+			responses []string // status, and Onced-Outcome
+			want      string   // the record in the end
 		}{
 			{"/charges", []string{"401"}, "ABSENT"},
 			{"/recorded", []string{"401"}, "COMPLETED"},
@@ -62,8 +62,8 @@ func TestAnAnswerThatSaysTryAgainIsNotFinal(t *testing.T) {
 			{"/retry", []string{"500", "409", "201"}, "COMPLETED marked"},
 		} {
 			key := fmt.Sprint("k", i)
-			for _, answer := range c.answers {
-				status, outcome, said := strings.Cut(answer, " ")
+			for _, response := range c.responses {
+				status, outcome, said := strings.Cut(response, " ")
 				request := post(c.path, key, "x", "Status", status)
 				if said {
 					request.header.Set("Say-Onced-Outcome", outcome)
@@ -72,7 +72,7 @@ func TestAnAnswerThatSaysTryAgainIsNotFinal(t *testing.T) {
 					status = "504"
 				}
 				if got := g.send(0, request).first().wantsHeader("Onced-Outcome"); strconv.Itoa(got.status) != status {
-					t.Errorf("%s %q: the client got %d", c.path, c.answers, got.status)
+					t.Errorf("%s %q: the client got %d", c.path, c.responses, got.status)
 				}
 			}
 			rec := g.record(key)
@@ -81,7 +81,7 @@ func TestAnAnswerThatSaysTryAgainIsNotFinal(t *testing.T) {
 				got += " marked"
 			}
 			if got != c.want {
-				t.Errorf("%s %q: the record is %s, want %s", c.path, c.answers, got, c.want)
+				t.Errorf("%s %q: the record is %s, want %s", c.path, c.responses, got, c.want)
 			}
 		}
 		g.send(0, post("/charges", "", "x", "Status", "200", "Say-Onced-Outcome", "none")).wants(200).wantsHeader("Onced-Outcome")
@@ -109,7 +109,7 @@ func TestAReplayHasTheHeadersOfTheServiceAndItsProtocols(t *testing.T) {
 	})
 }
 
-func TestAListedPageReadsEveryRecordedAnswer(t *testing.T) {
+func TestAListedPageReadsEveryRecordedResponse(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		const page, other, allow = "https://shop.example", "https://www.shop.example", "Access-Control-Allow-Origin"

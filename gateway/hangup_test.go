@@ -42,9 +42,9 @@ func (g *rig) secureUpstream(server *httptest.Server) {
 	g.gateways[0].upstreams.Instances[0].Pool.TLS = func() *tls.Config { return server.Client().Transport.(*http.Transport).TLSClientConfig }
 }
 
-// TestATLSUpstreamThatDiesInTheMiddleOfAnAnswerWithoutLength tries an upstream that ends its
-// answers with close_notify, and one that ends like a killed process.
-func TestATLSUpstreamThatDiesInTheMiddleOfAnAnswerWithoutLength(t *testing.T) {
+// TestATLSUpstreamThatDiesInTheMiddleOfAResponseWithoutLength tries an upstream that ends its
+// responds with close_notify, and one that ends like a killed process.
+func TestATLSUpstreamThatDiesInTheMiddleOfAResponseWithoutLength(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) { c.Default.MaxResponse = 100 })
@@ -71,9 +71,9 @@ func TestATLSUpstreamThatDiesInTheMiddleOfAnAnswerWithoutLength(t *testing.T) {
 		g.send(0, post("/dies", "dies", "", "X-Body", "half")).wantsProblem(504, "outcome-unknown")
 		g.send(0, post("/dies", "dies", "", "X-Body", "half")).wantsProblem(409, "outcome-unknown")
 		if a := g.send(0, post("/dies", "dies-long", "", "X-Body", long)); a.status != 200 || a.err == nil {
-			t.Errorf("the client takes %d and %d bytes for a whole answer", a.status, len(a.body))
+			t.Errorf("the client takes %d and %d bytes for a whole response", a.status, len(a.body))
 		}
-		// An answer with a length or chunks needs no close_notify. If a request is passed through, any
+		// A response with a length or chunks needs no close_notify. If a request is passed through, any
 		// end counts, as it does for browsers.
 		g.send(0, post("/dies?length=5", "length", "", "X-Body", "whole")).wants(200).wantsBody("whole")
 		g.send(0, post("/dies", "", "", "X-Body", "half")).wants(200).wantsBody("half")
@@ -126,8 +126,8 @@ func TestASilentTunnelDoesNotKeepTheGatewayFromStopping(t *testing.T) {
 		g.replaceUpstream(http.HandlerFunc(endTunnel))
 		conn, _ := g.dial(0)
 		fmt.Fprint(conn, "POST /switch HTTP/1.1\r\nHost: x\r\nIdempotency-Key: k\r\nConnection: Upgrade\r\nUpgrade: echo\r\nContent-Length: 0\r\n\r\n")
-		if answer, err := io.ReadAll(conn); err != nil || !bytes.HasPrefix(answer, []byte("HTTP/1.1 101 ")) {
-			t.Fatalf("%q, %v", answer, err)
+		if response, err := io.ReadAll(conn); err != nil || !bytes.HasPrefix(response, []byte("HTTP/1.1 101 ")) {
+			t.Fatalf("%q, %v", response, err)
 		}
 		stopped := make(chan struct{})
 		go func() {

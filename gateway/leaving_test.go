@@ -17,7 +17,7 @@ func rawPost(path, header string) string {
 	return "POST " + path + " HTTP/1.1\r\nHost: x\r\n" + header + "Content-Length: 1\r\n\r\nx"
 }
 
-// askAndEnd sends a request, closes the sending side of the connection, and returns the answer.
+// askAndEnd sends a request, closes the sending side of the connection, and returns the response.
 func (g *rig) askAndEnd(request string) *reply {
 	g.t.Helper()
 	conn, in := g.dial(0)
@@ -43,7 +43,7 @@ func TestARequestRunsThoughItsClientHangsUpAtOnce(t *testing.T) {
 	g.upstream.wantsHits(clients)
 }
 
-func TestAClientThatClosesItsSendingSideGetsItsAnswer(t *testing.T) {
+func TestAClientThatClosesItsSendingSideGetsItsResponse(t *testing.T) {
 	t.Parallel()
 	g := startTCPRig(t, nil)
 	const key = "Idempotency-Key: k\r\n"

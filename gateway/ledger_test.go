@@ -16,7 +16,7 @@ import (
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
-// ledger is a service that stores what became of its requests, and answers questions about them at
+// ledger is a service that stores what became of its requests, and responds to outcome checks about them at
 // /outcome.
 type ledger struct {
 	t   testing.TB
@@ -24,13 +24,13 @@ type ledger struct {
 
 	mu         sync.Mutex
 	operations map[string]*entry
-	questions  []hit
-	mostAsked  int // questions in flight about one operation
-	// answer, if set, answers questions instead of the ledger. It returns false to let the ledger
-	// answer.
-	answer func(w http.ResponseWriter, r *http.Request) bool
-	gate   chan struct{} // requests with ?how=held wait until it is closed
-	come   chan struct{} // gets a value for each such request
+	checks     []hit
+	mostAsked  int // outcome checks in flight about one operation
+	// response, if set, serves outcome checks instead of the ledger. It returns false to let the ledger
+	// response.
+	response func(w http.ResponseWriter, r *http.Request) bool
+	gate     chan struct{} // requests with ?how=held wait until it is closed
+	come     chan struct{} // gets a value for each such request
 }
 
 // entry is what the ledger stores about an operation.
@@ -52,7 +52,7 @@ func startLedger(t testing.TB) *ledger {
 	return l
 }
 
-// settling makes the ledger the upstream of a gateway that settles requests: if an answer is lost, it
+// settling makes the ledger the upstream of a gateway that settles requests: if a response is lost, it
 // asks the ledger what became of the request.
 func (l *ledger) settling(c *Config) {
 	c.Upstreams = []*url.URL{l.url}
@@ -68,9 +68,9 @@ func (l *ledger) entryOf(r *http.Request) (e *entry, fence int) {
 	return l.operations[name], fence
 }
 
-// work does the work of a request, and answers as its query says. With ?how=held it waits for the
+// work does the work of a request, and responds as its query says. With ?how=held it waits for the
 // gate first. With lost-after it does the work and breaks the connection, and with fails-after it
-// answers 500. With lost-before and fails-before it does the same without the work.
+// responds with 500. With lost-before and fails-before it does the same without the work.
 func (l *ledger) work(w http.ResponseWriter, r *http.Request) {
 	how := r.URL.Query().Get("how")
 	if how == "held" {
@@ -113,15 +113,15 @@ func (l *ledger) outcome(w http.ResponseWriter, r *http.Request) {
 	e, fence := l.entryOf(r)
 	e.asked++
 	l.mostAsked = max(l.mostAsked, e.asked)
-	l.questions = append(l.questions, hit{r.Method, r.RequestURI, strconv.FormatInt(r.ContentLength, 10), r.Host, r.Header.Clone()})
-	answer := l.answer
+	l.checks = append(l.checks, hit{r.Method, r.RequestURI, strconv.FormatInt(r.ContentLength, 10), r.Host, r.Header.Clone()})
+	response := l.response
 	l.mu.Unlock()
 	defer func() {
 		l.mu.Lock()
 		e.asked--
 		l.mu.Unlock()
 	}()
-	if answer != nil && answer(w, r) {
+	if response != nil && response(w, r) {
 		return
 	}
 	l.mu.Lock()
@@ -139,14 +139,14 @@ func (l *ledger) outcome(w http.ResponseWriter, r *http.Request) {
 	l.send(w, http.StatusOK, body)
 }
 
-// answerWith lets f answer questions from now on. nil means the ledger.
-func (l *ledger) answerWith(f func(w http.ResponseWriter, r *http.Request) bool) {
+// respondWith lets f respond to outcome checks from now on. nil means the ledger.
+func (l *ledger) respondWith(f func(w http.ResponseWriter, r *http.Request) bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.answer = f
+	l.response = f
 }
 
-// says answers questions with this outcome, and otherwise like the ledger.
+// says responds to outcome checks with this outcome, and otherwise like the ledger.
 func says(outcome string, header ...string) func(w http.ResponseWriter, r *http.Request) bool {
 	return func(w http.ResponseWriter, r *http.Request) bool {
 		w.Header().Set("Onced-Fence", r.Header.Get("Onced-Fence"))
@@ -172,14 +172,14 @@ func (l *ledger) wantsRuns(n int) {
 		l.t.Errorf("the work was done %d times, want %d", runs, n)
 	}
 	if l.mostAsked > 1 {
-		l.t.Errorf("%d questions about one operation were under way at once", l.mostAsked)
+		l.t.Errorf("%d outcome checks about one operation were under way at once", l.mostAsked)
 	}
 }
 
 func (l *ledger) asks() []hit {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return append([]hit(nil), l.questions...)
+	return append([]hit(nil), l.checks...)
 }
 
 // mortal is the cluster for a gateway that can die. Once dead is set, the gateway's commands no longer

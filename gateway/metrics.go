@@ -48,9 +48,9 @@ func outcomeOf(p *protocol.Problem) outcome {
 }
 
 type metrics struct {
-	requests, questions, callers, unprotected *prometheus.CounterVec
-	upstream, added                           *prometheus.HistogramVec
-	problems                                  *prometheus.GaugeVec
+	requests, checks, callers, unprotected *prometheus.CounterVec
+	upstream, added                        *prometheus.HistogramVec
+	problems                               *prometheus.GaugeVec
 }
 
 func newMetrics(to prometheus.Registerer) *metrics {
@@ -63,7 +63,7 @@ func newMetrics(to prometheus.Registerer) *metrics {
 	}
 	return &metrics{
 		requests:    counter("onced_gateway_requests_total", "Requests through the gateway, by route and result.", "outcome"),
-		questions:   counter("onced_gateway_questions_total", "Outcome checks sent to the service, by route and result (label answer).", "answer"),
+		checks:      counter("onced_gateway_questions_total", "Outcome checks sent to the service, by route and result (label answer).", "answer"),
 		callers:     counter("onced_gateway_caller_questions_total", "Identity requests to caller-url, by route and result.", "answer"),
 		unprotected: counter("onced_gateway_unprotected_total", "Requests that lack a protection, by route and reason.", "reason"),
 		upstream:    latency("onced_gateway_upstream_seconds", "Upstream latency of requests with an idempotency key, by route."),

@@ -80,7 +80,7 @@ func TestEachRequestIsCountedByWhatBecameOfIt(t *testing.T) {
 			"onced_gateway_added_seconds /status/{code}":           1,
 			"onced_gateway_added_seconds /held":                    1,
 		}
-		// A client may get its answer before it is counted.
+		// A client may get its response before it is counted.
 		eventually.True(t, "all to be counted", func() bool {
 			n := 0.0
 			for name, value := range samples(t, registry) {

@@ -16,12 +16,12 @@ type strictLogin struct {
 	account string // "" once the login has ended
 	serial  int    // of the one cookie that is valid
 	rotates bool   // /me replaces the cookie
-	null    bool   // /me answers an ended login with 200 and null
+	null    bool   // /me responds to an ended login with 200 and null
 }
 
 const strictCookie = "session=strict-"
 
-// serve answers /me, and refuses requests without a valid login. It returns false for all others.
+// serve responds to /me, and refuses requests without a valid login. It returns false for all others.
 func (l *strictLogin) serve(w http.ResponseWriter, r *http.Request) bool {
 	valid := l.account != "" && r.Header.Get("Origin") != "" && r.Header.Get("Cookie") == fmt.Sprint(strictCookie, l.serial)
 	switch isIdentity := r.URL.Path == "/me"; {

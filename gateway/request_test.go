@@ -165,7 +165,7 @@ func TestExpectContinueIsHonoured(t *testing.T) {
 	})
 }
 
-func TestNoBodyIsTooOddToBeAnswered(t *testing.T) {
+func TestNoBodyIsTooOddForAResponse(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		yes := true

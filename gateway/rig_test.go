@@ -162,13 +162,13 @@ func holdUntil(t testing.TB, gate <-chan struct{}) {
 	}
 }
 
-// reply is the answer that a client got.
+// reply is the response that a client got.
 type reply struct {
 	t      testing.TB
 	status int
 	header http.Header
 	body   string
-	err    error // the answer was incomplete
+	err    error // the response was incomplete
 }
 
 // call is a request before it is sent.
@@ -222,7 +222,7 @@ func (g *rig) sendWithin(ctx context.Context, i int, c call) *reply {
 func (a *reply) wants(status int) *reply {
 	a.t.Helper()
 	if a.err != nil {
-		a.t.Fatalf("no whole answer: %v", a.err)
+		a.t.Fatalf("no whole response: %v", a.err)
 	}
 	if a.status != status {
 		a.t.Fatalf("status %d, want %d; body %s", a.status, status, a.body)
@@ -241,11 +241,11 @@ func (a *reply) wantsProblem(status int, slug string) *reply {
 		Error     struct{ Type, Code, Message string }
 	}
 	if err := json.Unmarshal([]byte(a.body), &p); err != nil || p.Type != "urn:onced:"+slug || p.Status != status || p.Retryable == nil {
-		a.t.Fatalf("answer %d %s (%v), want problem %s", a.status, a.body, err, slug)
+		a.t.Fatalf("response %d %s (%v), want problem %s", a.status, a.body, err, slug)
 	}
 	kind := map[int]string{409: "idempotency_error", 422: "idempotency_error", 4: "invalid_request_error", 5: "api_error"}
 	if e := p.Error; e.Code != slug || e.Message != p.Detail || e.Type != cmp.Or(kind[status], kind[status/100]) {
-		a.t.Errorf("answer %d %s has the error %+v", a.status, a.body, e)
+		a.t.Errorf("response %d %s has the error %+v", a.status, a.body, e)
 	}
 	return a
 }
@@ -266,7 +266,7 @@ func (a *reply) wantsBody(body string) *reply {
 	return a
 }
 
-// first and replay check the headers of a recorded answer.
+// first and replay check the headers of a recorded response.
 func (a *reply) first() *reply {
 	a.t.Helper()
 	return a.wantsHeader("Idempotent-Replayed")
@@ -381,7 +381,7 @@ func (u *upstreamServer) serve(w http.ResponseWriter, r *http.Request) {
 	u.behave(w, r, count)
 }
 
-// raw writes raw bytes as the answer, and closes the connection.
+// raw writes raw bytes as the response, and closes the connection.
 func raw(w http.ResponseWriter, bytes string) {
 	conn, _, err := http.NewResponseController(w).Hijack()
 	if err != nil {

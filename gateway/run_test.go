@@ -46,7 +46,7 @@ func TestAKeyedRequestRunsOnceAndIsReplayed(t *testing.T) {
 	})
 }
 
-func TestALongAnswerThatNothingWasDoneFreesTheKeyToo(t *testing.T) {
+func TestALongResponseThatNothingWasDoneFreesTheKeyToo(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) { c.Default.MaxResponse = 1000 })
@@ -60,7 +60,7 @@ func TestALongAnswerThatNothingWasDoneFreesTheKeyToo(t *testing.T) {
 	})
 }
 
-func TestAnAnswerThatBreaksOffLeavesTheOutcomeUnknown(t *testing.T) {
+func TestAResponseThatBreaksOffLeavesTheOutcomeUnknown(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) {
@@ -116,7 +116,7 @@ func TestAnUpstreamThatCannotBeReachedFreesTheKey(t *testing.T) {
 	})
 }
 
-func TestAnUpstreamThatNeverAnswersIsGivenUp(t *testing.T) {
+func TestAnUpstreamThatNeverRespondsIsGivenUp(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) { c.Default.Timeout = 300 * time.Millisecond })
@@ -128,7 +128,7 @@ func TestAnUpstreamThatNeverAnswersIsGivenUp(t *testing.T) {
 }
 
 // TestClientsRetryUntilTheClusterIsBack: the cluster has no majority to renew the lease, or to
-// record the answer.
+// record the response.
 func TestClientsRetryUntilTheClusterIsBack(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
@@ -152,7 +152,7 @@ func TestClientsRetryUntilTheClusterIsBack(t *testing.T) {
 		g.upstream.open()
 		wantsRetry((<-first).wantsProblem(504, "outcome-unknown"))
 		m.dead.Store(false)
-		eventually.True(t, "the answer to be recorded", func() bool { return g.record("k").GetState() == fsm.State_COMPLETED })
+		eventually.True(t, "the response to be recorded", func() bool { return g.record("k").GetState() == fsm.State_COMPLETED })
 		g.send(0, post("/held", "k", "x")).wants(200).replay().wantsBody("run 1")
 		g.upstream.wantsHits(1)
 	})
@@ -223,7 +223,7 @@ func TestOfManyClientsWithOneKeyOneRuns(t *testing.T) {
 			}
 		}
 		if ran != 1 {
-			t.Errorf("%d clients were answered as the first", ran)
+			t.Errorf("%d clients got the first response", ran)
 		}
 		g.upstream.wantsHits(1)
 	})
@@ -264,7 +264,7 @@ func TestTheLeaseIsRenewedWhileTheUpstreamWorks(t *testing.T) {
 	})
 }
 
-func TestAFencedOwnerNeverAnswersAsIfItWereStored(t *testing.T) {
+func TestAFencedOwnerNeverRespondsAsIfItWereStored(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		g := startRig(t, 1, nil)
@@ -319,7 +319,7 @@ func TestWhatIsTooLargeOrAStreamIsPassedOnAndNotKept(t *testing.T) {
 	})
 }
 
-func TestInformationalAnswersAndTrailersAreNotRecorded(t *testing.T) {
+func TestInformationalResponsesAndTrailersAreNotRecorded(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		g := startRig(t, 1, nil)
@@ -367,7 +367,7 @@ func TestKeptHeadersAreReplayedByteForByte(t *testing.T) {
 				wantsHeader("Content-Encoding", "gzip").wantsHeader("Etag", `W/"x"`)
 		}
 		if one.header.Values("X-Name")[0] != "caf\xe9" {
-			t.Errorf("the first answer has %q", one.header.Values("X-Name"))
+			t.Errorf("the first response has %q", one.header.Values("X-Name"))
 		}
 	})
 }
@@ -385,9 +385,9 @@ func (c slowCommits) Propose(ctx context.Context, command *fsm.Command) (*fsm.Ou
 	return c.Cluster.Propose(ctx, command)
 }
 
-// TestACommitDoesNotBreakOffTheOnlyAnswer: the upstream answered in time, but its time limit passes
+// TestACommitDoesNotBreakOffTheOnlyResponse: the upstream responded in time, but its time limit passes
 // during the commit.
-func TestACommitDoesNotBreakOffTheOnlyAnswer(t *testing.T) {
+func TestACommitDoesNotBreakOffTheOnlyResponse(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		const limit = 2 * time.Second
@@ -444,7 +444,7 @@ func TestAnUnknownOutcomeNamesTheNamespace(t *testing.T) {
 			t.Helper()
 			var p struct{ Namespace string }
 			if err := json.Unmarshal([]byte(a.body), &p); err != nil || !strings.HasPrefix(p.Namespace, "authorization:") {
-				t.Fatalf("answer %s, %v", a.body, err)
+				t.Fatalf("response %s, %v", a.body, err)
 			}
 			return p.Namespace
 		}
@@ -467,7 +467,7 @@ func TestAnUnknownOutcomeNamesTheNamespace(t *testing.T) {
 		}
 		g.send(0, post("/status/200", "order-8", "x", "Authorization", secret)).wants(200)
 		if a := g.send(0, post("/status/201", "order-8", "x", "Authorization", secret)).wantsProblem(422, "key-reused"); strings.Contains(a.body, "namespace") {
-			t.Errorf("answer %s", a.body)
+			t.Errorf("response %s", a.body)
 		}
 	})
 }

@@ -43,26 +43,26 @@ func TestTheFirstClientLearnsWhatTheServiceDid(t *testing.T) {
 		one := g.send(0, post("/charges?how=lost-after", "k", "x")).wants(201).first().wantsHeader("Location", "/charges/1").wantsHeader("X-Request-Id").
 			wantsHeader("Onced-Outcome").wantsHeader("Idempotency-Key", "k").wantsHeader("Idempotency-TTL", "86400")
 		if !strings.HasSuffix(one.body, " run 1") {
-			t.Errorf("the answer is %.20q…", one.body)
+			t.Errorf("the response is %.20q…", one.body)
 		}
 		g.send(0, post("/charges?how=lost-after", "k", "x")).wants(201).replay().wantsBody(one.body).wantsHeader("Location", "/charges/1")
 		service.wantsRuns(1)
-		questions := service.asks()
+		checks := service.asks()
 		rec := g.wantsState("k", fsm.State_COMPLETED)
-		if len(questions) != 1 {
-			t.Fatalf("%d questions", len(questions))
+		if len(checks) != 1 {
+			t.Fatalf("%d outcome checks", len(checks))
 		}
-		q := questions[0]
+		q := checks[0]
 		for name, want := range map[string]string{
 			"Onced-Operation": fsm.Key{Namespace: identity.DefaultNamespace, Key: "k"}.Operation(), "Onced-Fence": strconv.FormatUint(rec.Fence, 10), "Onced-Attempt": "1",
 			"X-Secret": "one", "Idempotency-Key": "",
 		} {
 			if got := q.header.Get(name); got != want {
-				t.Errorf("%s of the question is %q, want %q", name, got, want)
+				t.Errorf("%s of the outcome check is %q, want %q", name, got, want)
 			}
 		}
 		if q.method != "POST" || q.uri != "/outcome" || q.body != "0" {
-			t.Errorf("the question is %s %s with %s bytes", q.method, q.uri, q.body)
+			t.Errorf("the outcome check is %s %s with %s bytes", q.method, q.uri, q.body)
 		}
 		write("two") // in flight
 		g.send(0, post("/charges?how=lost-after", "k2", "x")).wants(201)
@@ -70,7 +70,7 @@ func TestTheFirstClientLearnsWhatTheServiceDid(t *testing.T) {
 			t.Errorf("the service is asked with %q", got)
 		}
 		if n := samples(t, registry)["onced_gateway_questions_total done default"]; n != 2 {
-			t.Errorf("%v answers are counted", n)
+			t.Errorf("%v responses are counted", n)
 		}
 	})
 }
@@ -92,7 +92,7 @@ func TestARequestOfWhichNothingWasDoneRunsAgain(t *testing.T) {
 	})
 }
 
-// TestTheServiceIsAskedAboutItsErrors: the service answers 500 before it has charged, and after.
+// TestTheServiceIsAskedAboutItsErrors: the service responds with 500 before it has charged, and after.
 func TestTheServiceIsAskedAboutItsErrors(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
@@ -109,7 +109,7 @@ func TestTheServiceIsAskedAboutItsErrors(t *testing.T) {
 		g.send(0, post("/charges", "before", "x")).wants(201).first()
 		service.wantsRuns(2)
 		asked := len(service.asks())
-		service.answerWith(says("500"))
+		service.respondWith(says("500"))
 		g.send(0, post("/charges?how=fails-after", "final", "x")).wants(500).first()
 		g.send(0, post("/charges?how=fails-after", "final", "x")).wants(500).replay()
 		if n := len(service.asks()) - asked; n != 1 {
@@ -125,7 +125,7 @@ func TestARetryLearnsWhatADeadGatewayLeft(t *testing.T) {
 	t.Parallel()
 	for how, wants := range map[string]func(*reply){
 		"lost-after":  func(r *reply) { r.wants(201).replay() },
-		"lost-before": func(r *reply) { r.wantsProblem(502, "upstream-failed") }, // the retry runs, and its answer is lost too
+		"lost-before": func(r *reply) { r.wantsProblem(502, "upstream-failed") }, // the retry runs, and its response is lost too
 	} {
 		virtual.Run(t, how, func(t *testing.T) {
 			service := startLedger(t)
@@ -146,9 +146,9 @@ func TestARetryLearnsWhatADeadGatewayLeft(t *testing.T) {
 	}
 }
 
-// TestWhatIsNoAnswerOfTheServiceSettlesNothing: a load balancer, cache or page in front of the
-// service answers the questions.
-func TestWhatIsNoAnswerOfTheServiceSettlesNothing(t *testing.T) {
+// TestWhatIsNoResponseOfTheServiceSettlesNothing: a load balancer, cache or page in front of the
+// service responds to the outcome checks.
+func TestWhatIsNoResponseOfTheServiceSettlesNothing(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		service := startLedger(t)
@@ -157,8 +157,8 @@ func TestWhatIsNoAnswerOfTheServiceSettlesNothing(t *testing.T) {
 		g.gateways[0].settleTime = 50 * time.Millisecond
 		fence := func(r *http.Request) string { return r.Header.Get("Onced-Fence") }
 		for name, tc := range map[string]struct {
-			answer func(w http.ResponseWriter, r *http.Request)
-			note   string
+			response func(w http.ResponseWriter, r *http.Request)
+			note     string
 		}{
 			"a page for all paths": {func(w http.ResponseWriter, r *http.Request) { _, _ = w.Write([]byte("<html>")) }, `its Onced-Fence is ""`},
 			"an older instance":    {func(w http.ResponseWriter, r *http.Request) { http.NotFound(w, r) }, "its status is 404"},
@@ -191,12 +191,12 @@ func TestWhatIsNoAnswerOfTheServiceSettlesNothing(t *testing.T) {
 			"two outcomes":        {func(w http.ResponseWriter, r *http.Request) { says("none, none")(w, r) }, `Onced-Outcome is "none, none"`},
 			"an unclear one":      {func(w http.ResponseWriter, r *http.Request) { says("408")(w, r) }, "reported 408"},
 			"nothing":             {func(w http.ResponseWriter, r *http.Request) { panic(http.ErrAbortHandler) }, "no response"},
-			"half of the answer": {func(w http.ResponseWriter, r *http.Request) {
+			"half of the response": {func(w http.ResponseWriter, r *http.Request) {
 				raw(w, "HTTP/1.1 200 OK\r\nOnced-Fence: "+fence(r)+"\r\nOnced-Outcome: 201\r\nContent-Length: 100\r\n\r\nhalf")
 			}, "is incomplete"},
 		} {
 			inCase(t, name, func() {
-				service.answerWith(func(w http.ResponseWriter, r *http.Request) bool { tc.answer(w, r); return true })
+				service.respondWith(func(w http.ResponseWriter, r *http.Request) bool { tc.response(w, r); return true })
 				key := strings.ReplaceAll(name, " ", "-")
 				c := post("/charges?how=lost-after", key, "x")
 				for _, status := range []int{504, 409} {
@@ -207,15 +207,15 @@ func TestWhatIsNoAnswerOfTheServiceSettlesNothing(t *testing.T) {
 				eventually.True(t, "a person to be told: "+tc.note, func() bool {
 					return strings.Contains(g.wantsState(key, fsm.State_UNKNOWN).Note.GetText(), tc.note)
 				})
-				service.answerWith(nil)
+				service.respondWith(nil)
 				g.send(0, withWait(c)).wants(201).replay()
 			})
 		}
 		service.wantsRuns(17)
 		got := samples(t, registry)
-		for answer, least := range map[string]float64{"ignored": 7, "pending": 8, "unanswered": 2, "done": 17} {
-			if n := got["onced_gateway_questions_total "+answer+" default"]; n < least {
-				t.Errorf("%v answers are counted as %s", n, answer)
+		for response, least := range map[string]float64{"ignored": 7, "pending": 8, "unanswered": 2, "done": 17} {
+			if n := got["onced_gateway_questions_total "+response+" default"]; n < least {
+				t.Errorf("%v responses are counted as %s", n, response)
 			}
 		}
 	})
@@ -228,7 +228,7 @@ func withWait(c call) call {
 	return c
 }
 
-func TestWhatTheServiceSaysIsRecordedLikeItsFirstAnswer(t *testing.T) {
+func TestWhatTheServiceSaysIsRecordedLikeItsFirstResponse(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		service := startLedger(t)
@@ -238,9 +238,9 @@ func TestWhatTheServiceSaysIsRecordedLikeItsFirstAnswer(t *testing.T) {
 		})
 		const body = "what the client should have got"
 		for name, tc := range map[string]struct {
-			answer func(w http.ResponseWriter, r *http.Request) bool
-			wants  func(*reply)
-			freed  bool
+			response func(w http.ResponseWriter, r *http.Request) bool
+			wants    func(*reply)
+			freed    bool
 		}{
 			"headers":           {says("402", "X-Charge", "1", "Set-Cookie", "a=b", "Date", "x"), func(r *reply) { r.wants(402).wantsBody(body).wantsHeader("X-Charge", "1").wantsHeader("Set-Cookie") }, false},
 			"no body":           {says("204"), func(r *reply) { r.wants(204).wantsBody("") }, false},
@@ -254,7 +254,7 @@ func TestWhatTheServiceSaysIsRecordedLikeItsFirstAnswer(t *testing.T) {
 			"too long":          {nil, func(r *reply) { r.wantsProblem(410, "response-not-kept") }, false},
 		} {
 			inCase(t, name, func() {
-				service.answerWith(tc.answer)
+				service.respondWith(tc.response)
 				key := strings.ReplaceAll(name, " ", "-")
 				tc.wants(g.send(0, post("/charges?how=lost-after", key, "x")))
 				if rec := g.record(key); (rec == nil) != tc.freed || rec != nil && rec.State != fsm.State_COMPLETED {
@@ -268,22 +268,22 @@ func TestWhatTheServiceSaysIsRecordedLikeItsFirstAnswer(t *testing.T) {
 	})
 }
 
-// TestAnOldAnswerDoesNotFreeANewAttempt: two gateways ask at the same time, and one answer arrives
+// TestAnOldResponseDoesNotFreeANewAttempt: two gateways ask at the same time, and one response arrives
 // when the next attempt already runs.
-func TestAnOldAnswerDoesNotFreeANewAttempt(t *testing.T) {
+func TestAnOldResponseDoesNotFreeANewAttempt(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		service := startLedger(t)
 		g := startRig(t, 2, service.settling)
 		g.gateways[0].settleTime = time.Millisecond
-		asked, answer := make(chan struct{}), make(chan struct{})
+		asked, response := make(chan struct{}), make(chan struct{})
 		var once sync.Once
-		service.answerWith(func(w http.ResponseWriter, r *http.Request) bool {
+		service.respondWith(func(w http.ResponseWriter, r *http.Request) bool {
 			slow := false
 			once.Do(func() { slow = true })
 			if slow {
 				close(asked)
-				holdUntil(t, answer)
+				holdUntil(t, response)
 				return says("none")(w, r)
 			}
 			return false
@@ -302,8 +302,8 @@ func TestAnOldAnswerDoesNotFreeANewAttempt(t *testing.T) {
 		case r := <-next:
 			t.Fatalf("the next attempt does not run: %+v", r)
 		}
-		close(answer)
-		eventually.True(t, "the old answer to be taken in", func() bool {
+		close(response)
+		eventually.True(t, "the old response to be taken in", func() bool {
 			return g.gateways[0].engine.Inquiries() == 0
 		})
 		if rec := g.wantsState("k", fsm.State_CLAIMED); rec.Fence <= old.Fence {
@@ -312,7 +312,7 @@ func TestAnOldAnswerDoesNotFreeANewAttempt(t *testing.T) {
 		close(service.gate)
 		(<-next).wants(201).first()
 		if n := len(service.asks()); n != 2 {
-			t.Errorf("%d questions", n)
+			t.Errorf("%d outcome checks", n)
 		}
 	})
 }
@@ -358,7 +358,7 @@ func TestAnOperatorsCheckIsMadeWhileAClientWaits(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		service := startLedger(t)
 		g := startRig(t, 1, service.settling)
-		service.answerWith(func(w http.ResponseWriter, r *http.Request) bool {
+		service.respondWith(func(w http.ResponseWriter, r *http.Request) bool {
 			return says("pending"+r.Header.Get("X-Tenant"))(w, r)
 		})
 		waiting := make(chan *reply, 1)
@@ -372,7 +372,7 @@ func TestAnOperatorsCheckIsMadeWhileAClientWaits(t *testing.T) {
 			t.Fatalf("%v, %v", o, err)
 		}
 		eventually.True(t, "the result for that tenant", func() bool { return strings.Contains(g.record("k").GetNote().GetText(), "pending7") })
-		service.answerWith(nil)
+		service.respondWith(nil)
 		(<-waiting).wants(201)
 	})
 }
@@ -400,7 +400,7 @@ func TestOnlyLostAttemptsOfOwnRoutesAreAskedAbout(t *testing.T) {
 		for _, gateway := range g.gateways {
 			gateway.settleTime = time.Millisecond
 		}
-		service.answerWith(says("pending"))
+		service.respondWith(says("pending"))
 		g.send(0, post("/charges?how=lost-after", "lost", "x")).wantsProblem(504, "outcome-unknown")
 		g.send(0, post("/unasked?how=lost-after", "unasked", "x")).wantsProblem(504, "outcome-unknown")
 		g.send(1, post("/charges?how=lost-after", "before", "x")).wantsProblem(504, "outcome-unknown")
@@ -408,7 +408,7 @@ func TestOnlyLostAttemptsOfOwnRoutesAreAskedAbout(t *testing.T) {
 		go func() { done <- g.send(0, post("/charges?how=held", "alive", "x")) }()
 		receive(t, service.come)
 		asked := len(service.asks())
-		service.answerWith(nil)
+		service.respondWith(nil)
 		eventually.True(t, "the lost attempt to be asked about", func() bool {
 			g.sweep(2)
 			g.sweep(0)
@@ -451,7 +451,7 @@ func TestAServiceListsOnlyItsOwnBlockedKeys(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		service, name := startLedger(t), services("pay-eu", "pay", "pay2")
-		service.answerWith(says("pending"))
+		service.respondWith(says("pending"))
 		g := startRig(t, 3, func(c *Config) {
 			name(c)
 			service.settling(c)
@@ -475,13 +475,13 @@ func TestAServiceListsOnlyItsOwnBlockedKeys(t *testing.T) {
 	})
 }
 
-func TestManyRetriesCostTheServiceOneQuestionAtATime(t *testing.T) {
+func TestManyRetriesCostTheServiceOneOutcomeCheckAtATime(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		service := startLedger(t)
 		g := startRig(t, 1, service.settling)
 		g.gateways[0].settleTime = time.Millisecond
-		service.answerWith(says("pending"))
+		service.respondWith(says("pending"))
 		c := post("/charges?how=lost-after", "k", "x")
 		g.send(0, c).wantsProblem(504, "outcome-unknown")
 		var all sync.WaitGroup
@@ -489,7 +489,7 @@ func TestManyRetriesCostTheServiceOneQuestionAtATime(t *testing.T) {
 			all.Go(func() { g.send(0, withWait(c)).wants(201).replay().wantsHeader("Preference-Applied", "wait=30") })
 		}
 		eventually.True(t, "all to wait", func() bool { return g.gateways[0].waiters.InFlight() == 30 })
-		service.answerWith(nil)
+		service.respondWith(nil)
 		all.Wait()
 		service.wantsRuns(1)
 	})

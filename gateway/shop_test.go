@@ -40,7 +40,7 @@ type shopKind struct {
 	ledger          string // "", "unmarked" as in release 0.4.0, or "marked"
 	tenants         bool   // X-Tenant selects the database
 	loginRedirect   bool   // an ended login gets a 302, not a 401
-	redirectsBuyers bool   // a handler without a ledger answers a purchase with 303
+	redirectsBuyers bool   // a handler without a ledger responds to a purchase with 303
 	checksCart      bool   // the handler refuses a key that it has charged, before it calls the ledger
 	oldMark         bool   // the mark is 1, which names no status, and so never counts
 	ordersPerUser   bool   // two users may have an order of one name: it is known as ann/order1

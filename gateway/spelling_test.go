@@ -104,7 +104,7 @@ func TestACallerIsAllThatTheSourcesSay(t *testing.T) {
 		} {
 			first := g.send(0, post("/x", "k", "x", headers...)).wants(200).first()
 			if other, ok := seen[first.body]; ok {
-				t.Errorf("%q got the answer of %s", headers, other)
+				t.Errorf("%q got the response of %s", headers, other)
 			}
 			seen[first.body] = fmt.Sprint(headers)
 			g.send(0, post("/x", "k", "x", headers...)).wants(200).replay().wantsBody(first.body)

@@ -76,10 +76,10 @@ func TestAWebhookIsHandledOnceAndNotLost(t *testing.T) {
 				Key: config.KeyRequired, KeyField: "id", Namespace: "shared", OnLapse: "retry",
 				Ignore: []string{"pending_webhooks"}, NotRecorded: []int{400, 401, 403, 404, 409, 422}}}
 		})
-		answers := []int{500, 404, 408, 204}
+		responses := []int{500, 404, 408, 204}
 		var delivered atomic.Int64
 		g.replaceUpstream(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-			w.WriteHeader(answers[delivered.Add(1)-1])
+			w.WriteHeader(responses[delivered.Add(1)-1])
 		}))
 		deliver := func(pending int) *reply {
 			return g.send(0, post("/webhooks/stripe", "", fmt.Sprintf(`{"id":"evt_1","pending_webhooks":%d}`, pending), "Content-Type", "application/json"))
@@ -93,7 +93,7 @@ func TestAWebhookIsHandledOnceAndNotLost(t *testing.T) {
 }
 
 // TestARedirectedRequestRunsWhereItIsSent: the service redirects to a path with a trailing slash,
-// and the client follows with the same key. If it loses the answer, it begins again at either path.
+// and the client follows with the same key. If it loses the response, it begins again at either path.
 func TestARedirectedRequestRunsWhereItIsSent(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
@@ -116,9 +116,9 @@ func TestARedirectedRequestRunsWhereItIsSent(t *testing.T) {
 	})
 }
 
-// TestWhatTheServiceSaysOfItsAnswerIsNotChanged compares the answers to a request without a key, a
+// TestWhatTheServiceSaysOfItsResponseIsNotChanged compares the responses to a request without a key, a
 // first run and its replay.
-func TestWhatTheServiceSaysOfItsAnswerIsNotChanged(t *testing.T) {
+func TestWhatTheServiceSaysOfItsResponseIsNotChanged(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		g := startRig(t, 1, nil)
@@ -139,7 +139,7 @@ func TestWhatTheServiceSaysOfItsAnswerIsNotChanged(t *testing.T) {
 			a := g.send(0, post("/page", key, "x", "Prefer", "return=minimal, wait=5")).wants(200)
 			for name, value := range said {
 				if got := a.header.Get(name); got != value {
-					t.Errorf("answer %d: %s is %q, want %q", i, name, got, value)
+					t.Errorf("response %d: %s is %q, want %q", i, name, got, value)
 				}
 			}
 			a.wantsHeader("Preference-Applied", [][]string{{"return=minimal"}, {"wait=5", "return=minimal"}, {"return=minimal", "wait=5"}}[i]...)

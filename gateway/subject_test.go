@@ -125,7 +125,7 @@ func TestOneJWTSubjectMayActForSeveralCallers(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		service, started := startAccounts(t), 0
-		service.answerWith(func(w http.ResponseWriter, r *http.Request) {
+		service.respondWith(func(w http.ResponseWriter, r *http.Request) {
 			tenant := r.Header.Get("Authorization")
 			fmt.Fprintf(w, `{"sub":%q}`, tenant[len(tenant)-1:])
 		})

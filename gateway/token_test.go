@@ -28,7 +28,7 @@ func (g *rig) changeToken(kind fsm.Kind, name, secret string, role fsm.Role) str
 func TestATokenIsTheCallersNamespaceAndNotTheServices(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
-		var audit bytes.Buffer // read once the gateway has answered
+		var audit bytes.Buffer // read once the gateway has responded
 		g := startRig(t, 1, func(c *Config) {
 			c.Default.Namespace = "token"
 			c.Audit = httpserver.NewAudit(slog.New(slog.NewTextHandler(&audit, nil)))

@@ -27,7 +27,7 @@ func TestAnUnmarkedNoneReleasesNoKey(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		g, service := startChecked(t, Settings{Settle: "/outcome"})
-		service.answerWith(func(w http.ResponseWriter, r *http.Request) bool {
+		service.respondWith(func(w http.ResponseWriter, r *http.Request) bool {
 			if r.Header.Get("Onced-Operation") == probeOperation {
 				return markedNone(w, r)
 			}
@@ -44,9 +44,9 @@ func TestAMarkedProbeExpires(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		g, service := startChecked(t, Settings{Settle: "/outcome"})
-		service.answerWith(markedNone)
+		service.respondWith(markedNone)
 		g.send(0, post("/charges?how=fails-before", "before", "x")).wants(500)
-		service.answerWith(nil)
+		service.respondWith(nil)
 		g.gateways[0].routes[0].ledger.markedProbeAt.Add(-60_000) // a minute has passed
 		earlier := len(service.asks())
 		g.send(0, post("/charges?how=fails-after", "after", "x")).wants(500)
@@ -60,7 +60,7 @@ func TestAnInheritedSettleDeclaresNoLedger(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		g, service := startChecked(t, Settings{})
-		service.answerWith(markedNone) // the handler does its work without the ledger
+		service.respondWith(markedNone) // the handler does its work without the ledger
 		g.send(0, post("/charges?how=fails-after", "k", "x")).wants(500).first()
 		g.send(0, post("/charges?how=fails-after", "k", "x")).wants(500).replay()
 		service.wantsRuns(1)
@@ -71,7 +71,7 @@ func TestAMarkedDeclineOfACheckIsRecordedDespiteNotRecorded(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		g, service := startChecked(t, Settings{Settle: "/outcome", NotRecorded: []int{402}})
-		service.answerWith(says("402", protocol.LedgerHeader, "200"))
+		service.respondWith(says("402", protocol.LedgerHeader, "200"))
 		g.send(0, post("/charges?how=lost-after", "k", "x")).wants(402).first()
 		g.send(0, post("/charges?how=lost-after", "k", "x")).wants(402).replay()
 		service.wantsRuns(1)
@@ -93,7 +93,7 @@ func TestACachedIdentityHoldsForOneHost(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		service := startAccounts(t)
-		service.answerWith(func(w http.ResponseWriter, r *http.Request) { fmt.Fprintf(w, `{"sub":"ann at %s"}`, r.Host) })
+		service.respondWith(func(w http.ResponseWriter, r *http.Request) { fmt.Fprintf(w, `{"sub":"ann at %s"}`, r.Host) })
 		g := startRig(t, 1, service.asking)
 		g.send(0, as("ann.1", "k", "Host", "one.example")).wants(201).first()
 		g.send(0, as("ann.1", "k", "Host", "two.example")).wants(201).first()

@@ -123,7 +123,7 @@ func (c *lateConn) Close() error {
 	return c.TCPConn.Close()
 }
 
-// TestNothingIsSentOnAConnectionThatHasEnded: the service closes each connection after its answer,
+// TestNothingIsSentOnAConnectionThatHasEnded: the service closes each connection after its response,
 // without announcing it.
 func TestNothingIsSentOnAConnectionThatHasEnded(t *testing.T) {
 	t.Parallel()
@@ -159,8 +159,8 @@ func TestNothingIsSentOnAConnectionThatHasEnded(t *testing.T) {
 	}
 }
 
-// TestAConnectionRestsAfterAnAnswer: the service answers with the client's port.
-func TestAConnectionRestsAfterAnAnswer(t *testing.T) {
+// TestAConnectionRestsAfterAResponse: the service responds with the client's port.
+func TestAConnectionRestsAfterAResponse(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) { c.IdleTimeout = time.Hour })

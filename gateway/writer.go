@@ -23,9 +23,9 @@ type responseWriter struct {
 	// timeout is how long the client may take to read one piece of 32 KiB. After that, nothing more
 	// is sent.
 	timeout time.Duration
-	// http10: the client uses HTTP/1.0, which has no 1xx answers (RFC 9110, section 15.2).
+	// http10: the client uses HTTP/1.0, which has no 1xx responses (RFC 9110, section 15.2).
 	http10 bool
-	// closeAfter: the connection is closed after this answer, because the request has no clear end
+	// closeAfter: the connection is closed after this response, because the request has no clear end
 	// (hasClearEnd).
 	closeAfter bool
 	// upload is the request's body if it is streamed to the upstream, or nil.

@@ -38,7 +38,7 @@ type shop struct {
 	mu      sync.Mutex
 	orders  int              // that were placed
 	respond http.HandlerFunc // nil: place an order
-	outcome string           // the answer to the gateway's questions
+	outcome string           // the response to the gateway's outcome checks
 }
 
 // startShop reads the settings from the page, as a user would paste them.
@@ -61,7 +61,7 @@ func startShop(t *testing.T, protocol string) *shop {
 func (s *shop) configure(text string) {
 	s.t.Helper()
 	s.settings = parseGateway(s.t, text)
-	if warnings, err := s.settings.judge(s.settings.mistakes()); err != nil || len(warnings) > 0 || text == "" {
+	if warnings, err := s.settings.splitErrors(s.settings.configErrors()); err != nil || len(warnings) > 0 || text == "" {
 		s.t.Fatal(err, warnings, text)
 	}
 	s.openGateway(s.cluster)
@@ -116,7 +116,7 @@ func (s *shop) serve(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// place places an order. The answer is another one each time.
+// place places an order. The response is another one each time.
 func (s *shop) place(w http.ResponseWriter) {
 	s.mu.Lock()
 	s.orders++
@@ -127,14 +127,14 @@ func (s *shop) place(w http.ResponseWriter) {
 	fmt.Fprintf(w, `{"id":"session_%d","status":"ready_for_payment"}`, order)
 }
 
-// responds has the service answer with f from now on. nil: it places orders.
+// responds has the service respond with f from now on. nil: it places orders.
 func (s *shop) responds(f http.HandlerFunc) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.respond = f
 }
 
-// settles has the service give this answer to the gateway's questions.
+// settles has the service give this response to the gateway's outcome checks.
 func (s *shop) settles(outcome string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -151,22 +151,22 @@ func (s *shop) placed() int {
 }
 
 // holds has the service keep one request waiting. It returns once that has arrived, and an agent gets
-// its answer after release is called.
+// its response after release is called.
 func (s *shop) holds(send func()) (release func()) {
 	s.t.Helper()
-	arrived, released, answered := make(chan struct{}), make(chan struct{}), make(chan struct{})
+	arrived, released, responded := make(chan struct{}), make(chan struct{}), make(chan struct{})
 	s.responds(func(w http.ResponseWriter, _ *http.Request) {
 		close(arrived)
 		<-released
 		s.place(w)
 	})
-	go func() { defer close(answered); send() }()
+	go func() { defer close(responded); send() }()
 	select {
 	case <-arrived:
 	case <-time.After(time.Minute):
 		s.t.Fatal("the request did not reach the service")
 	}
-	return func() { close(released); <-answered }
+	return func() { close(released); <-responded }
 }
 
 // buyer sends requests as an agent does.
@@ -179,7 +179,7 @@ type buyer struct {
 // purchase is what an agent sends.
 type purchase struct{ method, path, key, body string }
 
-type agentAnswer struct {
+type agentResponse struct {
 	t      *testing.T
 	status int
 	header http.Header
@@ -194,8 +194,8 @@ func (b *buyer) with(name, value string) *buyer {
 	return &other
 }
 
-// send checks that the answer repeats the key and the Request-Id, whatever it is.
-func (b *buyer) send(p purchase) *agentAnswer {
+// send checks that the response repeats the key and the Request-Id, whatever it is.
+func (b *buyer) send(p purchase) *agentResponse {
 	b.t.Helper()
 	id := "request_" + rand.Text()
 	r, err := http.NewRequest(p.method, b.shop.url+p.path, strings.NewReader(p.body))
@@ -220,12 +220,12 @@ func (b *buyer) send(p purchase) *agentAnswer {
 		b.t.Fatal(err)
 	}
 	if res.Header.Get("Idempotency-Key") != p.key || res.Header.Get("Request-Id") != id {
-		b.t.Errorf("the answer %d to %s with key %q has %v", res.StatusCode, id, p.key, res.Header)
+		b.t.Errorf("the response %d to %s with key %q has %v", res.StatusCode, id, p.key, res.Header)
 	}
-	return &agentAnswer{b.t, res.StatusCode, res.Header, string(body)}
+	return &agentResponse{b.t, res.StatusCode, res.Header, string(body)}
 }
 
-func (a *agentAnswer) wants(status int) *agentAnswer {
+func (a *agentResponse) wants(status int) *agentResponse {
 	a.t.Helper()
 	if a.status != status {
 		a.t.Fatalf("status %d, want %d: %s", a.status, status, a.body)
@@ -233,8 +233,8 @@ func (a *agentAnswer) wants(status int) *agentAnswer {
 	return a
 }
 
-// repeats checks that a is the answer to a retry of what first is the answer to.
-func (a *agentAnswer) repeats(first *agentAnswer) {
+// repeats checks that a is the response to a retry of what first is the response to.
+func (a *agentResponse) repeats(first *agentResponse) {
 	a.t.Helper()
 	if a.status != first.status || a.body != first.body || a.header.Get("Signature") != first.header.Get("Signature") || a.header.Get("Idempotent-Replayed") != "true" {
 		a.t.Errorf("the retry got %d %s %v, and the first try %d %s %v", a.status, a.body, a.header, first.status, first.body, first.header)
@@ -242,7 +242,7 @@ func (a *agentAnswer) repeats(first *agentAnswer) {
 }
 
 // wantsError checks that the body has exactly these fields besides its text for people.
-func (a *agentAnswer) wantsError(status int, text string, fields map[string]string) *agentAnswer {
+func (a *agentResponse) wantsError(status int, text string, fields map[string]string) *agentResponse {
 	a.t.Helper()
 	a.wants(status)
 	got := map[string]string{}
@@ -257,15 +257,15 @@ func (a *agentAnswer) wantsError(status int, text string, fields map[string]stri
 }
 
 // wantsRetryAfter checks that the agent learns when to come back.
-func (a *agentAnswer) wantsRetryAfter() {
+func (a *agentResponse) wantsRetryAfter() {
 	a.t.Helper()
 	if after, err := strconv.Atoi(a.header.Get("Retry-After")); err != nil || after < 1 {
 		a.t.Errorf("Retry-After is %q", a.header.Get("Retry-After"))
 	}
 }
 
-// wantsKept checks for how many hours the answer is kept.
-func (a *agentAnswer) wantsKept(hours int) {
+// wantsKept checks for how many hours the response is kept.
+func (a *agentResponse) wantsKept(hours int) {
 	a.t.Helper()
 	if ttl, _ := strconv.Atoi(a.header.Get("Idempotency-TTL")); ttl != hours*3600 {
 		a.t.Errorf("it is kept for %d s", ttl)
@@ -273,7 +273,7 @@ func (a *agentAnswer) wantsKept(hours int) {
 }
 
 // TestACP has the rules of the Agentic Commerce Protocol for keys, by the sections of its
-// rfc.agentic_checkout.md. Section 3.1, which headers an answer repeats, is checked by send.
+// rfc.agentic_checkout.md. Section 3.1, which headers a response repeats, is checked by send.
 func TestACP(t *testing.T) {
 	t.Parallel()
 	s := startShop(t, "acp")
@@ -364,7 +364,7 @@ func TestACP(t *testing.T) {
 		s.responds(nil)
 		agent.send(create("flight", cart)).wants(201)
 	})
-	t.Run("6.6 an answer is kept for a day", func(t *testing.T) {
+	t.Run("6.6 a response is kept for a day", func(t *testing.T) {
 		agent := agentOf(t)
 		agent.send(create("day", cart)).wants(201).wantsKept(24)
 	})
@@ -424,7 +424,7 @@ func TestUCP(t *testing.T) {
 	create := func(key, body string) purchase { return purchase{"POST", "/checkout-sessions", key, body} }
 	refusal := func(code string) map[string]string { return map[string]string{"code": code} }
 
-	t.Run("a duplicate gets the same answer, and another payload 409", func(t *testing.T) {
+	t.Run("a duplicate gets the same response, and another payload 409", func(t *testing.T) {
 		agent := agentOf(t)
 		for _, p := range []purchase{
 			create("duplicate", cart), {"PUT", "/checkout-sessions/session_1", "duplicate", cart},
@@ -464,7 +464,7 @@ func TestUCP(t *testing.T) {
 		for len(s.waits) > 0 {
 			<-s.waits
 		}
-		retry := make(chan *agentAnswer)
+		retry := make(chan *agentResponse)
 		go func() { retry <- agent.send(create("flight", cart)) }()
 		select {
 		case <-s.waits:
@@ -499,7 +499,7 @@ func TestUCP(t *testing.T) {
 			agent.send(create(fmt.Sprint(status), cart)).wants(201)
 		}
 	})
-	t.Run("an answer is kept for two days", func(t *testing.T) {
+	t.Run("a response is kept for two days", func(t *testing.T) {
 		agent := agentOf(t)
 		agent.send(create("days", cart)).wants(201).wantsKept(48)
 	})

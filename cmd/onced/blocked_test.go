@@ -14,7 +14,7 @@ func TestTheNextPageOfBlockedKeysCanBeginWithAHyphen(t *testing.T) {
 	if err != nil || !strings.HasSuffix(out, "For the next page, add --after='-x/a b'\n") {
 		t.Errorf("error %v, stdout %q", err, out)
 	}
-	s.answer = `{"keys":[]}`
+	s.response = `{"keys":[]}`
 	if _, err := s.onced(t, "", "key", "list", "--blocked", "--after=-x/a b"); err != nil || !strings.Contains(s.got, "after=-x%2Fa+b") {
 		t.Errorf("error %v, sent %s", err, s.got)
 	}

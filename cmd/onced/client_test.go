@@ -22,29 +22,29 @@ import (
 	"github.com/onced/onced/internal/tests/loopback"
 )
 
-// standIn is a node that gives the same answer to every request, and keeps the last request. If that answer is
+// standIn is a node that gives the same response to every request, and keeps the last request. If that response is
 // a success, it responds as a node does to /readyz, and to the calls whose success has no body.
 type standIn struct {
 	*httptest.Server
-	status int
-	answer string
-	ready  bool   // it says so, whatever its other answers are
-	got    string // method, path with query, and body of the last request
+	status   int
+	response string
+	ready    bool   // it says so, whatever its other responses are
+	got      string // method, path with query, and body of the last request
 }
 
-const readyAnswer, recordAnswer = `{"status":"ready"}`, `{"state":"claimed"}`
+const readyResponse, recordResponse = `{"status":"ready"}`, `{"state":"claimed"}`
 
 // randomID matches a string from rand.Text, such as the attempt id of a claim.
 var randomID = regexp.MustCompile(`"[A-Z2-7]{26}"`)
 
 var callWithoutBody = regexp.MustCompile(`^DELETE |^POST .*/(release|transfer|bootstrap|stored)$`)
 
-func newStandIn(t *testing.T, status int, answer string) *standIn {
+func newStandIn(t *testing.T, status int, response string) *standIn {
 	t.Helper()
-	s := &standIn{status: status, answer: answer}
+	s := &standIn{status: status, response: response}
 	s.Server = httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/readyz" && (s.ready || s.status/100 == 2) {
-			io.WriteString(w, readyAnswer)
+			io.WriteString(w, readyResponse)
 			return
 		}
 		body, _ := io.ReadAll(r.Body)
@@ -59,7 +59,7 @@ func newStandIn(t *testing.T, status int, answer string) *standIn {
 			return
 		}
 		w.WriteHeader(s.status)
-		io.WriteString(w, s.answer)
+		io.WriteString(w, s.response)
 	}))
 	t.Cleanup(s.Close)
 	return s
@@ -143,20 +143,20 @@ func TestEachCommandIsOneCall(t *testing.T) {
 
 // What nodes do not know of uses goes to stderr, because scripts read the table.
 func TestTokenListSaysWhichUsesAreNotKnown(t *testing.T) {
-	for answer, want := range map[string]string{
+	for response, want := range map[string]string{
 		`{"tokens":[]}`: "A node is unreachable, so more recent uses may be missing.\n",
 		`{"tokens":[],"uses_since":"2026-12-01T08:00:00.000Z"}`: "Uses before 2026-12-01T08:00:00.000Z are not known.\n",
 	} {
-		s := newStandIn(t, 200, answer)
+		s := newStandIn(t, 200, response)
 		var stdout, stderr bytes.Buffer
 		if err := run(t.Context(), []string{"token", "list", "--addr", s.addr()}, nil, &stdout, &stderr); err != nil || stderr.String() != want || !strings.HasPrefix(stdout.String(), "TOKEN ") || s.got != "GET /v1/tokens" {
-			t.Errorf("%s: error %v, stdout %q, stderr %q, sent %s", answer, err, &stdout, &stderr, s.got)
+			t.Errorf("%s: error %v, stdout %q, stderr %q, sent %s", response, err, &stdout, &stderr, s.got)
 		}
 	}
 }
 
 func TestABodyThatIsNotTheJSONItShouldBeIsSentWithAWarning(t *testing.T) {
-	s := newStandIn(t, 200, recordAnswer)
+	s := newStandIn(t, 200, recordResponse)
 	for body, want := range map[string]string{
 		`{"id":7}`: "",
 		`{"id":7`:  "Warning: the body is not JSON, though its Content-Type is application/json: unexpected end of JSON input.\n",
@@ -184,7 +184,7 @@ func TestWhatIsNotTextIsNotSentAsOtherText(t *testing.T) {
 	}
 }
 
-func TestAnswersArePrintedIndented(t *testing.T) {
+func TestResponsesArePrintedIndented(t *testing.T) {
 	s := newStandIn(t, 200, `{"state":"claimed","fence":7}`)
 	out, err := s.onced(t, "", "key", "get", "k")
 	if want := "{\n  \"state\": \"claimed\",\n  \"fence\": 7\n}\n"; err != nil || out != want {
@@ -195,7 +195,7 @@ func TestAnswersArePrintedIndented(t *testing.T) {
 func TestTheClientCommandsDoNotTakeTheServersEnvironment(t *testing.T) {
 	t.Setenv("ONCED_TTL", "1h")
 	t.Setenv("ONCED_LEASE", "1m")
-	s := newStandIn(t, 201, recordAnswer)
+	s := newStandIn(t, 201, recordResponse)
 	if _, err := s.onced(t, "", "key", "claim", "k"); err != nil || s.got != `POST /v1/keys/k/claim {"attempt_id":"RANDOM","on_lapse":"block"}` {
 		t.Errorf("got %s, %v", s.got, err)
 	}
@@ -203,8 +203,8 @@ func TestTheClientCommandsDoNotTakeTheServersEnvironment(t *testing.T) {
 
 func TestAProblemIsTheErrorInOneLine(t *testing.T) {
 	for name, tc := range map[string]struct {
-		status       int
-		answer, want string
+		status         int
+		response, want string
 	}{
 		"problem":      {409, `{"type":"urn:onced:in-progress","title":"T","status":409,"detail":"D"}`, "in-progress: D (409)"},
 		"no detail":    {503, `{"type":"urn:onced:unavailable","title":"T"}`, "unavailable: T (503)"},
@@ -214,7 +214,7 @@ func TestAProblemIsTheErrorInOneLine(t *testing.T) {
 		"another JSON": {404, `[]`, "the node responded with 404 Not Found"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newStandIn(t, tc.status, tc.answer)
+			s := newStandIn(t, tc.status, tc.response)
 			out, err := s.onced(t, "", "key", "get", "k")
 			if err == nil || console.OneLine(err) != tc.want || out != "" {
 				t.Errorf("got %v, stdout %q, want %q", err, out, tc.want)
@@ -256,13 +256,13 @@ func TestATokenThatIsRefusedIsSaidToBeWrong(t *testing.T) {
 }
 
 func TestTheFirstNodeThatCanBeReachedIsAsked(t *testing.T) {
-	s := newStandIn(t, 200, recordAnswer)
+	s := newStandIn(t, 200, recordResponse)
 	if _, err := s.onced(t, "", "key", "get", "k", "--addr", loopback.Refusing(t)); err != nil || s.got != "GET /v1/keys/k" {
 		t.Errorf("got %q, %v", s.got, err)
 	}
 }
 
-func TestAnAnswerOfTheFirstNodeIsFinal(t *testing.T) {
+func TestAResponseOfTheFirstNodeIsFinal(t *testing.T) {
 	first, second := newStandIn(t, 503, `{}`), newStandIn(t, 200, `{}`)
 	first.ready = true
 	if _, err := first.onced(t, "", "key", "release", "k", "--fence", "1", "--addr", second.addr()); err != nil {
@@ -279,11 +279,11 @@ func TestANodeThatIsNotReadyIsAskedLast(t *testing.T) {
 		t.Errorf("the node that is not ready got %q: %v", unready.got, err)
 	}
 	if _, err := unready.onced(t, "", "node", "bootstrap", "--addr", loopback.Refusing(t)); !strings.HasPrefix(unready.got, "POST ") {
-		t.Errorf("the only node that answers got %q: %v", unready.got, err)
+		t.Errorf("the only node that responds got %q: %v", unready.got, err)
 	}
 }
 
-func TestANodeThatDoesNotAnswerInTimeIsSaid(t *testing.T) {
+func TestANodeThatDoesNotRespondInTimeIsSaid(t *testing.T) {
 	blocked := make(chan struct{})
 	s := httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { <-blocked }))
 	defer s.Close()
@@ -313,7 +313,7 @@ func TestANodeIsAddedByAnother(t *testing.T) {
 
 func TestABackupIsWrittenWholeOrNotAtAll(t *testing.T) {
 	content := sealed(strings.Repeat("backup ", 20_000))
-	for name, tc := range map[string]struct{ answer, want string }{
+	for name, tc := range map[string]struct{ response, want string }{
 		"whole":       {content, ""},
 		"cut short":   {content[:len(content)-1], "checksum is wrong"},
 		"damaged":     {"B" + content[1:], "checksum is wrong"},
@@ -321,7 +321,7 @@ func TestABackupIsWrittenWholeOrNotAtAll(t *testing.T) {
 		"nearly none": {"x", "checksum is wrong"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newStandIn(t, 200, tc.answer)
+			s := newStandIn(t, 200, tc.response)
 			dir := t.TempDir()
 			path := filepath.Join(dir, "onced.backup")
 			out, err := s.onced(t, "", "backup", path)
@@ -333,7 +333,7 @@ func TestABackupIsWrittenWholeOrNotAtAll(t *testing.T) {
 				return
 			}
 			got, readErr := os.ReadFile(path)
-			if err != nil || readErr != nil || string(got) != tc.answer || len(files) != 1 {
+			if err != nil || readErr != nil || string(got) != tc.response || len(files) != 1 {
 				t.Errorf("got %v, %v, %d bytes, files %v", err, readErr, len(got), files)
 			}
 			if info, err := os.Stat(path); err != nil || info.Mode().Perm() != 0o600 {
@@ -355,11 +355,11 @@ func TestAFailedBackupLeavesTheFormerOne(t *testing.T) {
 	if got, err := os.ReadFile(path); err != nil || string(got) != "former" {
 		t.Errorf("got %q, %v", got, err)
 	}
-	s.answer = sealed("newer")
+	s.response = sealed("newer")
 	if _, err := s.onced(t, "", "backup", path, "--force"); err != nil {
 		t.Error(err)
 	}
-	if got, err := os.ReadFile(path); err != nil || string(got) != s.answer {
+	if got, err := os.ReadFile(path); err != nil || string(got) != s.response {
 		t.Errorf("got %q, %v", got, err)
 	}
 }
@@ -385,11 +385,11 @@ func TestABackupReplacesNoLinkAndNoPipe(t *testing.T) {
 			t.Fatalf("%v is now %v, %v", before.Mode(), after, err)
 		}
 	}
-	if got, err := os.ReadFile(file); err != nil || string(got) != s.answer {
+	if got, err := os.ReadFile(file); err != nil || string(got) != s.response {
 		t.Errorf("through the link: %q, %v", got, err)
 	}
-	got := make([]byte, len(s.answer))
-	if _, err := io.ReadFull(reader, got); err != nil || string(got) != s.answer {
+	got := make([]byte, len(s.response))
+	if _, err := io.ReadFull(reader, got); err != nil || string(got) != s.response {
 		t.Errorf("through the pipe: %q, %v", got, err)
 	}
 }
@@ -460,7 +460,7 @@ func TestABackupWithoutAQuorumPointsToTheDataDirectory(t *testing.T) {
 
 func TestABackupMayGoToStandardOutput(t *testing.T) {
 	s := newStandIn(t, 200, sealed("content"))
-	if out, err := s.onced(t, "", "backup", "-"); err != nil || out != s.answer {
+	if out, err := s.onced(t, "", "backup", "-"); err != nil || out != s.response {
 		t.Errorf("got %q, %v", out, err)
 	}
 }

@@ -27,7 +27,7 @@ type configCheckCmd struct {
 	File string `arg:"" help:"Configuration file of onced serve or onced gateway. The command is detected from the settings in the file."`
 }
 
-// Run prints a line for each mistake, warning and hint, and fails if there are mistakes. It ignores
+// Run prints a line for each error, warning and hint, and fails if there are errors. It ignores
 // the environment and other flags.
 func (c *configCheckCmd) Run(s *console.Session) error {
 	return console.Interruptible(s.Ctx, func() error { return c.check(s) })
@@ -35,19 +35,19 @@ func (c *configCheckCmd) Run(s *console.Session) error {
 
 func (c *configCheckCmd) check(s *console.Session) error {
 	defer debug.SetGCPercent(debug.SetGCPercent(40)) // most of what a large file takes is garbage at once
-	settings, mistakes, err := checkFile(c.File)
+	settings, errs, err := checkFile(c.File)
 	if err != nil {
 		return err
 	}
-	if !slices.ContainsFunc(mistakes, (*configcheck.Error).Fails) {
-		mistakes = append(mistakes, settings.presetHints()...)
+	if !slices.ContainsFunc(errs, (*configcheck.Error).Fails) {
+		errs = append(errs, settings.presetHints()...)
 	}
-	if _, fatal := settings.judge(mistakes); fatal == nil { // or nothing is in force. judge also adds the lines
-		mistakes = slices.Concat(mistakes, settings.notInForce(), settings.gatewayWarnings())
+	if _, fatal := settings.splitErrors(errs); fatal == nil { // or nothing is in force. splitErrors also adds the lines
+		errs = slices.Concat(errs, settings.notInForce(), settings.gatewayWarnings())
 	}
-	slices.SortStableFunc(mistakes, func(a, b *configcheck.Error) int { return cmp.Compare(a.At.Line, b.At.Line) })
+	slices.SortStableFunc(errs, func(a, b *configcheck.Error) int { return cmp.Compare(a.At.Line, b.At.Line) })
 	wrong := 0
-	for _, m := range mistakes {
+	for _, m := range errs {
 		m.At.Source = cmp.Or(m.At.Source, printablePath(c.File)) // a missing setting has no line
 		switch {
 		case m.Advice:
@@ -94,7 +94,7 @@ func (c *sharedFlags) presetHints() (all configcheck.Errors) {
 	return all
 }
 
-// checkFile returns the settings and mistakes of a file, for the command that it is meant for: onced gateway
+// checkFile returns the settings and errors of a file, for the command that it is meant for: onced gateway
 // if it has the setting nodes, unless only onced serve accepts the file, and otherwise the command that knows
 // more of its settings. If both know them all, an upstream without gateway-addr means onced gateway.
 func checkFile(path string) (*sharedFlags, configcheck.Errors, error) {
@@ -104,32 +104,32 @@ func checkFile(path string) (*sharedFlags, configcheck.Errors, error) {
 	}
 	gateway := &parsed.Gateway
 	if len(gateway.Nodes) > 0 && len(gateway.wrong) == 0 {
-		return &gateway.sharedFlags, gateway.fileMistakes(), nil
+		return &gateway.sharedFlags, gateway.fileErrors(), nil
 	}
 	if parsed, err = parseFileOnly("serve", path); err != nil {
 		return nil, nil, err
 	}
 	node := &parsed.Serve
-	if len(gateway.Nodes) > 0 && slices.ContainsFunc(node.mistakes(), func(m *configcheck.Error) bool { return !m.Advice }) {
-		return &gateway.sharedFlags, gateway.fileMistakes(), nil
+	if len(gateway.Nodes) > 0 && slices.ContainsFunc(node.configErrors(), func(m *configcheck.Error) bool { return !m.Advice }) {
+		return &gateway.sharedFlags, gateway.fileErrors(), nil
 	}
 	gatewayKnowsMore := len(gateway.origins) - len(node.origins)
 	if gatewayKnowsMore < 0 || gatewayKnowsMore == 0 && (!node.has("upstream") || node.namesGatewayAddr()) {
-		return &node.sharedFlags, node.mistakes(), nil
+		return &node.sharedFlags, node.configErrors(), nil
 	}
-	return &gateway.sharedFlags, gateway.fileMistakes(), nil
+	return &gateway.sharedFlags, gateway.fileErrors(), nil
 }
 
-// fileMistakes returns the mistakes of a gateway's file. Missing nodes and a missing service name are
+// fileErrors returns the errors of a gateway's file. Missing nodes and a missing service name are
 // only hints, as they are often left to a flag or a variable.
-func (c *gatewayCmd) fileMistakes() configcheck.Errors {
-	mistakes := c.mistakes()
-	for _, m := range mistakes {
+func (c *gatewayCmd) fileErrors() configcheck.Errors {
+	errs := c.configErrors()
+	for _, m := range errs {
 		if len(c.Nodes) == 0 && slices.Equal(m.Names, []string{"nodes"}) || c.Service == "" && slices.Equal(m.Names, []string{"service"}) {
 			m.Hint = true
 		}
 	}
-	return mistakes
+	return errs
 }
 
 // has reports whether a setting was given.

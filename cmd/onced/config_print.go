@@ -22,13 +22,13 @@ type configPrintCmd struct {
 // Run prints the settings in force as a YAML file, with warnings as comments. It fails if serve
 // would not start.
 func (c *configPrintCmd) Run(s *console.Session) error {
-	mistakes := c.mistakes()
-	if _, wrong := c.judge(mistakes); wrong == nil && c.ReadFiles {
+	errs := c.configErrors()
+	if _, wrong := c.splitErrors(errs); wrong == nil && c.ReadFiles {
 		if err := c.readFiles(); err != nil {
 			return err
 		}
 	}
-	return c.printSettings(s.Stdout, mistakes)
+	return c.printSettings(s.Stdout, errs)
 }
 
 type configGatewayCmd struct {
@@ -37,19 +37,19 @@ type configGatewayCmd struct {
 }
 
 func (c *configGatewayCmd) Run(s *console.Session) error {
-	mistakes := c.mistakes()
-	if _, wrong := c.judge(mistakes); wrong == nil && c.ReadFiles {
+	errs := c.configErrors()
+	if _, wrong := c.splitErrors(errs); wrong == nil && c.ReadFiles {
 		if err := c.readFiles(); err != nil {
 			return err
 		}
 	}
-	return c.printSettings(s.Stdout, mistakes)
+	return c.printSettings(s.Stdout, errs)
 }
 
 // printSettings prints a line for each setting, with its origin, then the routes, what is in force on each, and the
-// warnings. If a mistake would prevent the start, it prints nothing and returns the error.
+// warnings. If an error would prevent the start, it prints nothing and returns the error.
 func (c *sharedFlags) printSettings(w io.Writer, all configcheck.Errors) error {
-	warnings, err := c.judge(all)
+	warnings, err := c.splitErrors(all)
 	if err != nil {
 		return err
 	}

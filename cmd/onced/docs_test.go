@@ -55,7 +55,7 @@ func TestTheDocumentsNameFlagsThatExist(t *testing.T) {
 	}
 }
 
-func TestTheSettingsForSystemdHaveNoMistakes(t *testing.T) {
+func TestTheSettingsForSystemdAreValid(t *testing.T) {
 	for name, start := range map[string]string{"onced": "serve", "onced-gateway": "gateway"} {
 		unit, err := os.ReadFile("../../deploy/systemd/" + name + ".service")
 		if err != nil {
@@ -177,12 +177,12 @@ func setPod(t *testing.T, manifest, kind, pod string) {
 	t.Setenv("ONCED_DATA_DIR", "/data") // set by the image
 }
 
-func TestTheSettingsForKubernetesHaveNoMistakes(t *testing.T) {
+func TestTheSettingsForKubernetesAreValid(t *testing.T) {
 	for _, pod := range []string{"onced-0", "onced-2", "onced-4"} { // the last node is added later
 		t.Run(pod, func(t *testing.T) {
 			setPod(t, "onced.yaml", "StatefulSet", pod)
 			c, err := parseServe(t, "")
-			warnings, wrong := c.judge(c.mistakes())
+			warnings, wrong := c.splitErrors(c.configErrors())
 			if err != nil || wrong != nil || len(warnings) > 0 || c.RaftAdvertise != pod+".onced-peers:7001" {
 				t.Errorf("%v, %v, %v; its address is %s", err, wrong, warnings, c.RaftAdvertise)
 			}
@@ -195,7 +195,7 @@ func TestTheSettingsForKubernetesHaveNoMistakes(t *testing.T) {
 			t.Fatal(err)
 		}
 		c := &line.Gateway
-		if warnings, err := c.judge(c.mistakes()); err != nil || len(warnings) > 0 || len(c.Nodes) != 3 {
+		if warnings, err := c.splitErrors(c.configErrors()); err != nil || len(warnings) > 0 || len(c.Nodes) != 3 {
 			t.Errorf("%v, %v; its nodes are %v", err, warnings, c.Nodes)
 		}
 	})

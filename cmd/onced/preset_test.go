@@ -10,7 +10,7 @@ import (
 // resolvedConfig returns what onced config gateway prints for a file, without the padding, or why the gateway does not start.
 func resolvedConfig(t *testing.T, file string) (string, error) {
 	c, out := parseGateway(t, "service: shop\nnodes: [127.0.0.1:8001]\nupstream: http://127.0.0.1:9900\n"+file), new(strings.Builder)
-	err := c.printSettings(out, c.mistakes())
+	err := c.printSettings(out, c.configErrors())
 	return regexp.MustCompile(` +`).ReplaceAllString(out.String(), " "), err
 }
 

@@ -43,7 +43,7 @@ const (
 // gateway in the same process. It serves until the process gets a signal to stop, or the node
 // fails.
 func (c *serveCmd) Run(s *console.Session) error {
-	log, metrics, err := c.setUpProcess(s, c.mistakes(), c.Config)
+	log, metrics, err := c.setUpProcess(s, c.configErrors(), c.Config)
 	if err != nil {
 		return err
 	}
@@ -97,7 +97,7 @@ func (c *serveCmd) Run(s *console.Session) error {
 	stopHealth := serveHealth(s.Ctx, health, node, proxy, metrics, log)
 	defer stopHealth()
 	handler := proxy.withUpstreamCheck(api.New(c.apiConfig(node, certificates, audit, log, metrics)))
-	// link adds connections that carry many commands of a gateway. WithFailover answers 503 early while
+	// link adds connections that carry many commands of a gateway. WithFailover responds with 503 early while
 	// this node is cut off, if the caller can try another node.
 	server := link.NewServer(api.NewHTTPServer(respond.WithFailover(handler, node.CutOff)))
 	// What net/http logs itself only matters for debugging, such as clients that disconnect.
@@ -108,10 +108,10 @@ func (c *serveCmd) Run(s *console.Session) error {
 }
 
 // setUpProcess is the first step of both a node and a gateway. It fails if the settings have
-// mistakes, and logs those that are tolerated. It tunes the garbage collector, and returns the log
+// errors, and logs those that are tolerated. It tunes the garbage collector, and returns the log
 // and a registry with the metrics of the process. files are those that the process has read so far.
-func (c *sharedFlags) setUpProcess(s *console.Session, mistakes configcheck.Errors, files ...string) (*slog.Logger, *prometheus.Registry, error) {
-	warnings, err := c.judge(mistakes)
+func (c *sharedFlags) setUpProcess(s *console.Session, errs configcheck.Errors, files ...string) (*slog.Logger, *prometheus.Registry, error) {
+	warnings, err := c.splitErrors(errs)
 	if err != nil {
 		return nil, nil, &settingsError{err}
 	}
@@ -123,7 +123,7 @@ func (c *sharedFlags) setUpProcess(s *console.Session, mistakes configcheck.Erro
 	return log, metrics, nil
 }
 
-// logWarnings logs the tolerated mistakes, and the settings that are not in force.
+// logWarnings logs the tolerated errors, and the settings that are not in force.
 func (c *sharedFlags) logWarnings(log *slog.Logger, warnings []error) {
 	for _, w := range c.notInForce() {
 		warnings = append(warnings, w)

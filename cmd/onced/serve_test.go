@@ -32,15 +32,15 @@ timeout: 2m
 routes: [{path: /charges, preset: payment, settle: /charges/outcome}]
 `
 	node, err := parseServe(t, file, "--wait=5s")
-	warnings, wrong := node.judge(node.mistakes())
+	warnings, wrong := node.splitErrors(node.configErrors())
 	if err != nil || wrong != nil || len(warnings) > 0 {
 		t.Fatal(err, wrong, warnings)
 	}
 	if g := parseGateway(t, file, "--wait=5s"); node.requestSettings() != g.requestSettings() || node.GatewayAddr != g.Listen || node.MetricsAddr != g.MetricsAddr {
 		t.Errorf("at %s %s\nat %s %s", node.GatewayAddr, node.requestSettings(), g.Listen, g.requestSettings())
 	}
-	if _, mistakes, err := checkFile(writeFile(t, file+"data-dir: data")); err != nil || len(mistakes) > 0 {
-		t.Errorf("config check: %v, %v", err, mistakes)
+	if _, errs, err := checkFile(writeFile(t, file+"data-dir: data")); err != nil || len(errs) > 0 {
+		t.Errorf("config check: %v, %v", err, errs)
 	}
 	if node, _ = parseServe(t, "", "--upstream=http://h"); node.GatewayAddr != "127.0.0.1:9001" {
 		t.Errorf("the gateway listens on %q", node.GatewayAddr)
@@ -51,8 +51,8 @@ func TestANodeWithAnUpstreamTakesTheVariablesOfAGateway(t *testing.T) {
 	t.Setenv("ONCED_NAMESPACE", "header:X-Tenant")
 	t.Setenv("ONCED_LISTEN", "127.0.0.1:27009")
 	everyWay(t, "upstream", "http://h", func(t *testing.T, node serveCmd, err error) {
-		if err != nil || len(node.mistakes()) > 0 || node.Default.Namespace != "header:X-Tenant" || node.GatewayAddr != "127.0.0.1:27009" {
-			t.Errorf("namespace %s at %s: %v, %v", node.Default.Namespace, node.GatewayAddr, err, node.mistakes())
+		if err != nil || len(node.configErrors()) > 0 || node.Default.Namespace != "header:X-Tenant" || node.GatewayAddr != "127.0.0.1:27009" {
+			t.Errorf("namespace %s at %s: %v, %v", node.Default.Namespace, node.GatewayAddr, err, node.configErrors())
 		}
 	})
 	wantNamespace := func(want string, args ...string) {
@@ -104,7 +104,7 @@ func TestANodeWarnsOfGatewaySettingsThatItDoesNotUse(t *testing.T) {
 				t.Setenv(name, value)
 			}
 			node, _ := parseServe(t, "", strings.Fields(c.args)...)
-			warnings, err := node.judge(node.mistakes())
+			warnings, err := node.splitErrors(node.configErrors())
 			if err != nil || len(warnings) != 1 || !strings.Contains(fmt.Sprint(warnings), c.want) {
 				t.Errorf("%v, warnings %v", err, warnings)
 			}

@@ -18,7 +18,7 @@ func TestKeyMemberPreventsTheStartAndNamesKeyField(t *testing.T) {
 				t.Setenv(c.variable, "id")
 			}
 			g := parseGateway(t, "nodes: n1:8001\nupstream: http://127.0.0.1:9900\nservice: shop\n"+c.file)
-			if _, err := g.judge(g.mistakes()); err == nil || !strings.Contains(err.Error(), want) {
+			if _, err := g.splitErrors(g.configErrors()); err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("the error is %v", err)
 			}
 		})

@@ -48,7 +48,7 @@ func (c *sources) takeVariables(variables map[string]string, withGateway bool) {
 			}
 			c.noteGiven(name, text)
 			at := configcheck.Origin{Source: "environment " + variable}
-			// A mistake in the variable does not matter if the command line overrides it.
+			// An error in the variable does not matter if the command line overrides it.
 			if err := c.set(flag, text, at); err != nil && c.origins[flag.Name] != fromFlag {
 				c.wrong.Add(true, "", "%w", err).At = at
 			}

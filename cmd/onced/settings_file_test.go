@@ -126,7 +126,7 @@ func TestFilesMayBeSavedOnWindows(t *testing.T) {
 	}
 }
 
-func TestMistakesInTheFileAreNamedWithTheirLine(t *testing.T) {
+func TestErrorsInTheFileAreNamedWithTheirLine(t *testing.T) {
 	for name, tc := range map[string]struct{ file, want string }{
 		"unknown setting":       {"ttl: 1h\nfrobnicate: 1", `line 2: unknown setting "frobnicate"`},
 		"underscores":           {"node_id: n1", `line 1: unknown setting "node_id": settings have the same names as the flags`},
@@ -196,7 +196,7 @@ func TestTheDefaultsAreAValidSingleNode(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if warnings, err := c.judge(c.mistakes()); err != nil || len(warnings) > 0 {
+	if warnings, err := c.splitErrors(c.configErrors()); err != nil || len(warnings) > 0 {
 		t.Error(warnings, err)
 	}
 	config := c.clusterConfig(nil, nil, nil)

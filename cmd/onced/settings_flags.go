@@ -21,7 +21,7 @@ import (
 )
 
 // This file declares the flags of serve and gateway, and builds the Config of each package from them.
-// settings_mistakes.go checks their values.
+// settings_validate.go checks their values.
 //
 // Many fields are embedded. Those of a node, such as c.DataDir, are in cluster.Config. Those of a gateway
 // are in gateway.Config, where c.Default has the settings that routes inherit.

@@ -63,7 +63,7 @@ func TestASettingThatCannotDoWhatWasMeant(t *testing.T) {
 			t.Errorf("%s: %v: %swant %s", file, err, out, want)
 		}
 		c := parseGateway(t, ofAGateway+file)
-		if warnings, err := c.judge(c.mistakes()); err == nil || !strings.Contains(err.Error(), want) || len(warnings) > 0 {
+		if warnings, err := c.splitErrors(c.configErrors()); err == nil || !strings.Contains(err.Error(), want) || len(warnings) > 0 {
 			t.Errorf("%s: a start has the error %v, and the warnings %v", file, err, warnings)
 		}
 	}
@@ -83,7 +83,7 @@ func TestARiskySettingThatMayBeMeant(t *testing.T) {
 			t.Errorf("%s: %v: %swant %s", file, err, out, want)
 		}
 		c := parseGateway(t, ofAGateway+file)
-		if warnings, err := c.judge(c.mistakes()); err != nil || len(warnings) != 1 {
+		if warnings, err := c.splitErrors(c.configErrors()); err != nil || len(warnings) != 1 {
 			t.Errorf("%s: a start has the error %v, and the warnings %v", file, err, warnings)
 		}
 	}
@@ -92,13 +92,13 @@ func TestARiskySettingThatMayBeMeant(t *testing.T) {
 func TestAPlaceholderInTheDataDirectoryStopsOnlyANewNode(t *testing.T) {
 	t.Chdir(t.TempDir())
 	c, _ := parseServe(t, "data-dir: ${DATA}")
-	if _, err := c.judge(c.mistakes()); err == nil {
+	if _, err := c.splitErrors(c.configErrors()); err == nil {
 		t.Error("a new node starts")
 	}
 	if err := os.MkdirAll("${DATA}/store", 0o700); err != nil {
 		t.Fatal(err)
 	}
-	if warnings, err := c.judge(c.mistakes()); err != nil || len(warnings) != 1 {
+	if warnings, err := c.splitErrors(c.configErrors()); err != nil || len(warnings) != 1 {
 		t.Errorf("a node with data has the error %v, and the warnings %v", err, warnings)
 	}
 }
@@ -146,7 +146,7 @@ func TestTheWorkForRoutesGrowsWithTheirNumber(t *testing.T) {
 			file += fmt.Sprintf("- path: /{tenant}/thing%d/{id}\n", i)
 		}
 		c := parseGateway(t, file)
-		return testing.AllocsPerRun(1, func() { c.mistakes() })
+		return testing.AllocsPerRun(1, func() { c.configErrors() })
 	}
 	if few, many := work(20), work(200); many > 12*few {
 		t.Errorf("20 routes take %v allocations, and 200 take %v", few, many)

@@ -21,7 +21,7 @@ import (
 //	  - {path: /charges, preset: payment}             30s, and a warning
 //	  - {path: /refunds, preset: payment, wait: 30s}  30s
 //
-// These warnings never stop a start or change an exit status. The settings must have no fatal mistake.
+// These warnings never stop a start or change an exit status. The settings must have no fatal error.
 
 // appliedRoute is a route with the values that were written for it, and those that are in force.
 type appliedRoute struct {
@@ -169,7 +169,7 @@ func (r *appliedRoute) remedy(s routeFlag) string {
 }
 
 // canState reports whether the route could have its own line with the value that s has in from: the value
-// would be in force, and be no mistake.
+// would be in force, and be no error.
 func (r *appliedRoute) canState(s routeFlag, from *gateway.Route) bool {
 	value, stated := s.in(from), r.Route
 	if value.Kind() == reflect.Slice && value.IsNil() {

@@ -78,7 +78,7 @@ func TestEveryWrittenValueIsInForceOrReported(t *testing.T) {
 func warnedAtStart(t *testing.T, c *sharedFlags, all configcheck.Errors) string {
 	t.Helper()
 	var log strings.Builder
-	warnings, err := c.judge(all)
+	warnings, err := c.splitErrors(all)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -110,7 +110,7 @@ func TestAWarningAboutALineEndsWithItsRemedy(t *testing.T) {
 			t.Errorf("%s\nconfig check: %v, %swant %s", file, err, out, want)
 		}
 		c := parseGateway(t, head+before+tail)
-		if log := warnedAtStart(t, &c.sharedFlags, c.mistakes()); !strings.Contains(log, want) {
+		if log := warnedAtStart(t, &c.sharedFlags, c.configErrors()); !strings.Contains(log, want) {
 			t.Errorf("%s\nlogs %s", file, log)
 		}
 		if out, err := checked(t, head+after+tail); err != nil || strings.Contains(out, ": warning: ") {
@@ -135,7 +135,7 @@ func TestAValueInOtherWordsGetsNoWarning(t *testing.T) {
 func TestANodeWarnsOfFlagsAndVariablesThatARouteDoesNotGet(t *testing.T) {
 	t.Setenv("ONCED_GATEWAY_WAIT", "5s")
 	c, _ := parseServe(t, "routes: [{path: /a, preset: ucp}]", "--upstream=http://127.0.0.1:9900", "--ttl=72h")
-	log := warnedAtStart(t, &c.sharedFlags, c.mistakes())
+	log := warnedAtStart(t, &c.sharedFlags, c.configErrors())
 	if !strings.Contains(log, "environment ONCED_GATEWAY_WAIT: route /a: wait 5s") || !strings.Contains(log, "flag: route /a: ttl 72h") {
 		t.Errorf("the log is %s", log)
 	}
@@ -149,7 +149,7 @@ routes:
 - {path: /notes, on-lapse: retry}
 `
 	c, out := parseGateway(t, ofAGateway+file), new(strings.Builder)
-	if err := c.printSettings(out, c.mistakes()); err != nil {
+	if err := c.printSettings(out, c.configErrors()); err != nil {
 		t.Fatal(err)
 	}
 	parts := strings.Split(strings.Join(strings.Fields(out.String()), " "), "# In force on route ")
@@ -171,8 +171,8 @@ routes:
 	}
 	again := parseGateway(t, out.String())
 	for i, r := range c.routes {
-		if got, want := again.apply(again.routes[i]).inForce, c.apply(r).inForce; !reflect.DeepEqual(got, want) || len(again.mistakes()) > 0 {
-			t.Errorf("read again, the route is %+v, want %+v: %v", got, want, again.mistakes())
+		if got, want := again.apply(again.routes[i]).inForce, c.apply(r).inForce; !reflect.DeepEqual(got, want) || len(again.configErrors()) > 0 {
+			t.Errorf("read again, the route is %+v, want %+v: %v", got, want, again.configErrors())
 		}
 	}
 }
@@ -195,7 +195,7 @@ func TestConfigCheckPrintsWhatAGatewayWouldLog(t *testing.T) {
 func TestAUniquePathThatBeginsWithDataGetsAWarning(t *testing.T) {
 	const file, want = "unique: [data.code, database, user.data.id]", "you probably mean code"
 	c, _ := parseServe(t, file)
-	if log := warnedAtStart(t, &c.sharedFlags, c.mistakes()); !strings.Contains(log, want) || strings.Count(log, "WARN") != 1 {
+	if log := warnedAtStart(t, &c.sharedFlags, c.configErrors()); !strings.Contains(log, want) || strings.Count(log, "WARN") != 1 {
 		t.Errorf("the log is %s", log)
 	}
 	if out, err := checked(t, file+"\nnodes: [127.0.0.1:8001]\nupstream: http://127.0.0.1:9900"); err != nil || !strings.Contains(out, want) {

@@ -245,7 +245,7 @@ func TestWhatIsPrintedIsAFileOfTheSameSettings(t *testing.T) {
 	}
 }
 
-func TestAMistakeInAValueNamesWhereItCameFrom(t *testing.T) {
+func TestAnErrorInAValueNamesWhereItCameFrom(t *testing.T) {
 	const atHand = "--http-addr 127.0.0.1:27001"
 	for name, tc := range map[string]struct {
 		file string

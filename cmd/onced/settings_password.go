@@ -16,8 +16,8 @@ import (
 var addressSettings = strings.Fields("http-addr raft-addr raft-advertise peers join http-names nodes listen addr metrics-addr " + // addr is gateway-addr
 	"upstream upstream-health caller-url cors-origins settle path")
 
-// passwordMistakes returns a mistake for each setting, also of a route, whose address has a password.
-func (c *sources) passwordMistakes() (all configcheck.Errors) {
+// passwordErrors returns an error for each setting, also of a route, whose address has a password.
+func (c *sources) passwordErrors() (all configcheck.Errors) {
 	check := func(s *flagSet, place string) {
 		for _, flag := range s.flags {
 			name := strings.TrimPrefix(flag.Name, "gateway-")

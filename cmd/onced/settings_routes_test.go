@@ -93,7 +93,7 @@ func TestEverySettingOfARouteIsChecked(t *testing.T) {
 				if name != "path" {
 					file += "\n  path: /b"
 				}
-				wantMistakes(t, file, "line 4: routes: "+name+": "+want)
+				wantErrors(t, file, "line 4: routes: "+name+": "+want)
 			})
 		}
 		t.Run(name+" twice", func(t *testing.T) {
@@ -102,13 +102,13 @@ func TestEverySettingOfARouteIsChecked(t *testing.T) {
 			if name != "path" {
 				file += "\n  path: /b"
 			}
-			wantMistakes(t, file, "line 3: routes: "+name+" is set twice")
+			wantErrors(t, file, "line 3: routes: "+name+" is set twice")
 		})
 	}
 }
 
-// wantMistakes checks that serve reports exactly these mistakes in the file, in this order.
-func wantMistakes(t *testing.T, file string, want ...string) {
+// wantErrors checks that serve reports exactly these errors in the file, in this order.
+func wantErrors(t *testing.T, file string, want ...string) {
 	t.Helper()
 	_, err := parseServe(t, file)
 	if err == nil {
@@ -146,11 +146,11 @@ func TestListsOfRoutesAreChecked(t *testing.T) {
 		"routes as flags":   {"route: []", []string{`line 1: unknown setting "route"`}},
 		"everything at all": {"bogus: 1\nroutes:\n- ttl: x\n  bogus: 2\n- 3\nttl: y", []string{`line 1: unknown setting "bogus"`, "line 3: routes: ttl", `line 4: routes: unknown setting "bogus"`, "line 3: routes: a route has no path", "line 5: routes: a route is", "line 6: ttl"}},
 	} {
-		t.Run(name, func(t *testing.T) { wantMistakes(t, tc.file, tc.want...) })
+		t.Run(name, func(t *testing.T) { wantErrors(t, tc.file, tc.want...) })
 	}
 }
 
-func TestCheckReportsEveryMistakeOnALine(t *testing.T) {
+func TestCheckReportsEveryErrorOnALine(t *testing.T) {
 	const begin = "gateway-addr: 127.0.0.1:27001\nupstream: http://127.0.0.1:27002\n"
 	for name, tc := range map[string]struct {
 		file string
@@ -208,7 +208,7 @@ func TestCheckReportsEveryMistakeOnALine(t *testing.T) {
 	}
 }
 
-// For any file: reading it ends, and each mistake names the file. If there is no mistake, it is
+// For any file: reading it ends, and each error names the file. If there is no error, it is
 // printed as a file with the same settings.
 func FuzzConfigFile(f *testing.F) {
 	for _, text := range []string{
@@ -224,7 +224,7 @@ func FuzzConfigFile(f *testing.F) {
 			t.Fatal(err)
 		}
 		serve := &alone.Serve
-		wrong := serve.mistakes()
+		wrong := serve.configErrors()
 		serve.locate(wrong)
 		for _, m := range wrong {
 			if !strings.Contains(m.Error(), path) {

@@ -73,7 +73,7 @@ func TestWhatIsAroundAValueDoesNotCount(t *testing.T) {
 // Two names that differed only by a space were accepted as two names.
 func TestNamesThatSpacesToldApartAreOne(t *testing.T) {
 	everyWay(t, "unique", "email, email , ,phone", func(t *testing.T, c serveCmd, err error) {
-		if warnings, wrong := c.judge(c.mistakes()); err != nil || wrong != nil || len(warnings) > 0 || !slices.Equal(c.Unique, []string{"email", "phone"}) {
+		if warnings, wrong := c.splitErrors(c.configErrors()); err != nil || wrong != nil || len(warnings) > 0 || !slices.Equal(c.Unique, []string{"email", "phone"}) {
 			t.Errorf("got %q, %v, %v, %v", c.Unique, err, wrong, warnings)
 		}
 	})
@@ -114,7 +114,7 @@ func TestADirectoryInUseKeepsItsName(t *testing.T) {
 					}
 				}
 				everyWay(t, "data-dir", name, func(t *testing.T, c serveCmd, err error) {
-					warnings, wrong := c.judge(c.mistakes())
+					warnings, wrong := c.splitErrors(c.configErrors())
 					if err != nil || wrong != nil || (c.DataDir == name) != used || (len(warnings) == 1) != used {
 						t.Errorf("in use %v: got %q, %v, %v, warnings %v", used, c.DataDir, err, wrong, warnings)
 					}
@@ -152,7 +152,7 @@ func TestVariablesThatAreNoSettingsAreReported(t *testing.T) {
 			if _, err := parse(c, []string{"serve"}, nil); err != nil {
 				t.Fatal(err)
 			}
-			warnings, err := c.Serve.judge(c.Serve.mistakes())
+			warnings, err := c.Serve.splitErrors(c.Serve.configErrors())
 			if err != nil || len(warnings) != min(len(want), 1) || want != "" && !strings.Contains(warnings[0].Error(), want) {
 				t.Errorf("got %v, %v, want %q", warnings, err, want)
 			}
@@ -168,7 +168,7 @@ func TestAMisspeltVariableStopsTheStart(t *testing.T) {
 		t.Run(variable, func(t *testing.T) {
 			t.Setenv(variable, "x")
 			c, _ := parseServe(t, "", "--upstream=http://h")
-			if _, err := c.judge(c.mistakes()); err == nil || !strings.Contains(err.Error(), variable+" is not a setting: write "+meant+",") {
+			if _, err := c.splitErrors(c.configErrors()); err == nil || !strings.Contains(err.Error(), variable+" is not a setting: write "+meant+",") {
 				t.Errorf("got %v", err)
 			}
 		})
@@ -188,7 +188,7 @@ func TestTheVariablesOfTheOtherCommandAreNoMisspellings(t *testing.T) {
 			}
 		}
 		reader.reportVariables(variables, true)
-		if warnings, err := reader.judge(reader.wrong); err != nil || len(variables) == 0 {
+		if warnings, err := reader.splitErrors(reader.wrong); err != nil || len(variables) == 0 {
 			t.Errorf("%v, warnings %v", err, warnings)
 		}
 	}
@@ -196,7 +196,7 @@ func TestTheVariablesOfTheOtherCommandAreNoMisspellings(t *testing.T) {
 
 func TestAListInBracketsIsReported(t *testing.T) {
 	everyWay(t, "unique", `["email","phone"]`, func(t *testing.T, c serveCmd, err error) {
-		if _, wrong := c.judge(c.mistakes()); err != nil || wrong == nil || !strings.Contains(wrong.Error(), `--unique "[\"email\"": it is read as`) {
+		if _, wrong := c.splitErrors(c.configErrors()); err != nil || wrong == nil || !strings.Contains(wrong.Error(), `--unique "[\"email\"": it is read as`) {
 			t.Errorf("got %v, %v", err, wrong)
 		}
 	})
@@ -206,7 +206,7 @@ func TestAListInBracketsIsReported(t *testing.T) {
 func TestEmptyPeersOrAnEmptyJoinStopTheStart(t *testing.T) {
 	for _, name := range []string{"peers", "join"} {
 		everyWay(t, name, "", func(t *testing.T, c serveCmd, err error) {
-			if _, wrong := c.judge(c.mistakes()); err != nil || wrong == nil || !strings.Contains(wrong.Error(), "--"+name+" is empty") {
+			if _, wrong := c.splitErrors(c.configErrors()); err != nil || wrong == nil || !strings.Contains(wrong.Error(), "--"+name+" is empty") {
 				t.Errorf("%s: got %v, %v", name, err, wrong)
 			}
 		})
@@ -216,19 +216,19 @@ func TestEmptyPeersOrAnEmptyJoinStopTheStart(t *testing.T) {
 		t.Fatal(err)
 	}
 	for _, file := range []string{"peers: n1=127.0.0.1:7001\njoin: ''", "peers: []\njoin: 127.0.0.1:7002", printed.String()} {
-		if c, err := parseServe(t, file); err != nil || len(c.mistakes()) > 0 {
-			t.Errorf("%s\ngives %v, %v", file, err, c.mistakes())
+		if c, err := parseServe(t, file); err != nil || len(c.configErrors()) > 0 {
+			t.Errorf("%s\ngives %v, %v", file, err, c.configErrors())
 		}
 	}
 }
 
-func TestAMistakeNamesTheVariableThatNobodyThoughtOf(t *testing.T) {
+func TestAnErrorNamesTheVariableThatNobodyThoughtOf(t *testing.T) {
 	t.Setenv("ONCED_TLS", "/etc/onced.pem")
 	c, err := parseServe(t, "node-id: n1\ninsecure: true\n")
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := c.judge(c.mistakes()); err == nil || !strings.HasSuffix(err.Error(), "line 2 and environment ONCED_TLS: --insecure cannot be used with --tls: remove it, and use --tls-migration while the cluster migrates to TLS") {
+	if _, err := c.splitErrors(c.configErrors()); err == nil || !strings.HasSuffix(err.Error(), "line 2 and environment ONCED_TLS: --insecure cannot be used with --tls: remove it, and use --tls-migration while the cluster migrates to TLS") {
 		t.Errorf("it says %v", err)
 	}
 }
@@ -244,7 +244,7 @@ func TestANodeDoesNotStartWithAGatewayThatCannotWork(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if _, err := c.judge(c.mistakes()); err == nil || !strings.Contains(err.Error(), tc.want) {
+			if _, err := c.splitErrors(c.configErrors()); err == nil || !strings.Contains(err.Error(), tc.want) {
 				t.Errorf("serve: %v", err)
 			}
 			var stdout bytes.Buffer

@@ -16,7 +16,7 @@ import (
 	"github.com/onced/onced/internal/configcheck"
 )
 
-// This file finds mistakes that any setting can have: unfilled variables, and invisible characters.
+// This file finds errors that any setting can have: unfilled variables, and invisible characters.
 
 var (
 	// placeholder matches a variable that a template has not filled in: ${HOME} or $DATA of a shell,
@@ -26,9 +26,9 @@ var (
 	lowerPlaceholder = regexp.MustCompile(`\$\w+`)
 )
 
-// textMistakes returns a mistake for each value with a placeholder or an invisible character, and a
+// textErrors returns an error for each value with a placeholder or an invisible character, and a
 // hint for each file that is not there. The messages begin with place: "--", or "route /charges: ".
-func (s *flagSet) textMistakes(place string) (all configcheck.Errors) {
+func (s *flagSet) textErrors(place string) (all configcheck.Errors) {
 	for _, flag := range s.flags {
 		at, set := s.origins[flag.Name]
 		if !set || flag.Name == "config" {
@@ -92,9 +92,9 @@ func oddCharacter(text string) string {
 	return ""
 }
 
-// explainCharacters runs after the YAML file raw was read; c.wrong[from:] are its mistakes. If there
+// explainCharacters runs after the YAML file raw was read; c.wrong[from:] are its errors. If there
 // are any, it looks for lines with an oddCharacter, or with a tab in their indentation. For such a
-// line it reports that character instead of the line's other mistakes.
+// line it reports that character instead of the line's other errors.
 func (c *sources) explainCharacters(raw []byte, from int) {
 	others := c.wrong[from:]
 	if len(others) == 0 {

@@ -10,9 +10,9 @@ import (
 	"github.com/onced/onced/internal/jsonbody"
 )
 
-// uniqueMistakes returns everything that is wrong with --unique. A doubtful name is certainly wrong only for a node
+// uniqueErrors returns everything that is wrong with --unique. A doubtful name is certainly wrong only for a node
 // that founds a cluster. Any other node checks at its start whether the cluster uses the name.
-func (c *serveCmd) uniqueMistakes() (m configcheck.Errors) {
+func (c *serveCmd) uniqueErrors() (m configcheck.Errors) {
 	doubtful := c.doubtfulUnique()
 	founds := c.Join == "" && !c.AwaitBootstrap && !isInUse(c.DataDir)
 	for _, name := range c.Unique {

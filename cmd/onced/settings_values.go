@@ -56,7 +56,7 @@ func tidy(text string) string {
 }
 
 // tidied is a kong.Mapper that applies tidy to a value, and to each item of a list. It drops
-// repeated items, except for peers: there they are a mistake.
+// repeated items, except for peers: there they are an error.
 type tidied struct{ kong.Mapper }
 
 // IsBoolFromValue implements kong's interface. It returns true for flags that need no value.

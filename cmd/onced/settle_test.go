@@ -16,7 +16,7 @@ import (
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
-// askable is a service that answers questions about its requests correctly, except for one fault.
+// askable is a service that responds to outcome checks about its requests correctly, except for one fault.
 type askable struct {
 	fault string
 	mu    sync.Mutex
@@ -31,7 +31,7 @@ type askable struct {
 type askableRow struct {
 	refused     int
 	begun       bool
-	status      string // of the answer, once there is one
+	status      string // of the response, once there is one
 	asked       chan struct{}
 	fingerprint string
 	failed      bool // its request did the work, and failed
@@ -84,7 +84,7 @@ func (w *markingWriter) Write(b []byte) (int, error) {
 	return w.ResponseWriter.Write(b)
 }
 
-// ServeHTTP does the work of /charges, and answers questions at /charges/outcome.
+// ServeHTTP does the work of /charges, and responds to outcome checks at /charges/outcome.
 func (s *askable) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -274,7 +274,7 @@ func runSettleCheck(t *testing.T, server *httptest.Server, flags ...string) (str
 	return out.String(), err
 }
 
-// TestSettleCheckSaysWhatItCannotTry has a service that answers at once, and no request that fails.
+// TestSettleCheckSaysWhatItCannotTry has a service that responds at once, and no request that fails.
 func TestSettleCheckSaysWhatItCannotTry(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		server := virtual.NewServer(t, &askable{fault: "fast", rows: map[string]*askableRow{}})

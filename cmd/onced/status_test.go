@@ -44,7 +44,7 @@ n4 is not ready: this node is stopping
 }
 
 func TestStatusFailsUnlessTheClusterIsWhole(t *testing.T) {
-	for name, tc := range map[string]struct{ answer, want string }{
+	for name, tc := range map[string]struct{ response, want string }{
 		"whole":          {`{"leader":"n1","nodes":[{"id":"n1","healthy":true},{"id":"n2","healthy":true}]}`, ""},
 		"no leader":      {`{"node":"n3","leader":"","nodes":[{"id":"n1","healthy":true},{"id":"n2"}]}`, "n3 has no leader. Check that a quorum of nodes is running."},
 		"a node missing": {`{"leader":"n1","nodes":[{"id":"n1","healthy":true},{"id":"n2"},{"id":"n3"}]}`, "n2, n3 are down. The cluster loses quorum if another node fails. See the last lines of the node's log, and \"A node is down\" in docs/runbook.md."},
@@ -52,7 +52,7 @@ func TestStatusFailsUnlessTheClusterIsWhole(t *testing.T) {
 		"not formed":     {`{"leader":"","nodes":[]}`, "The cluster has not formed yet. " + status.QuorumFindings(status.Cluster{})[0].Advice},
 	} {
 		t.Run(name, func(t *testing.T) {
-			s := newStandIn(t, 200, tc.answer)
+			s := newStandIn(t, 200, tc.response)
 			for _, args := range []string{"status", "status --json", "node list"} {
 				out, err := s.onced(t, "", strings.Fields(args)...)
 				if out == "" || (err == nil) != (tc.want == "") || err != nil && err.Error() != tc.want {
@@ -109,7 +109,7 @@ func TestStatusWaitsUntilTheClusterIsWhole(t *testing.T) {
 	var asked atomic.Int32
 	s := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.URL.Path == "/readyz" {
-			io.WriteString(w, readyAnswer)
+			io.WriteString(w, readyResponse)
 			return
 		}
 		healthy := "false"
@@ -190,7 +190,7 @@ func TestNodesOfDifferentClustersAreNoCluster(t *testing.T) {
 }
 
 func TestAnAddressMayBeAURL(t *testing.T) {
-	s := newStandIn(t, 200, recordAnswer)
+	s := newStandIn(t, 200, recordResponse)
 	for _, addr := range []string{s.addr(), "http://" + s.addr(), "http://" + s.addr() + "/", s.addr() + "/", ` "` + s.addr() + `" `} {
 		t.Setenv("ONCED_ADDR", addr)
 		s.got = ""
@@ -220,7 +220,7 @@ func TestStatusSaysWhatWillHurt(t *testing.T) {
 	store := func(bytes string) string {
 		return `"nodes":[{"id":"n1","healthy":true,"store_limit_bytes":100,"store_bytes":` + bytes + `}]}`
 	}
-	for _, c := range []struct{ answer, warning, fault string }{
+	for _, c := range []struct{ response, warning, fault string }{
 		{store("79"), "", ""},
 		{store("80"), "The store of n1 is at 80% of --max-store", ""},
 		{store("100"), "", "The store of n1 has reached --max-store. New keys get 507"},
@@ -229,14 +229,14 @@ func TestStatusSaysWhatWillHurt(t *testing.T) {
 		{token("old", "15"), "An onced library keeps the old secret until a node rejects it", ""},
 		{token("current", "10"), "The token shop has expired. It was used 2s ago", ""},
 	} {
-		addr := newStandIn(t, 200, start+c.answer).addr()
+		addr := newStandIn(t, 200, start+c.response).addr()
 		_, said, err := operate(t, nil, "status", "--addr", addr)
 		if !strings.Contains(said, c.warning) || (said == "") != (c.warning == "") || (err == nil) != (c.fault == "") || err != nil && !strings.Contains(err.Error(), c.fault) {
-			t.Errorf("%s: error %v, stderr %q", c.answer, err, said)
+			t.Errorf("%s: error %v, stderr %q", c.response, err, said)
 		}
 		// The limit is raised node by node, with --wait between them.
 		if _, said, err := operate(t, nil, "status", "--wait", "1m", "--addr", addr); err != nil || !strings.Contains(said, c.warning+c.fault) {
-			t.Errorf("%s with --wait: error %v, stderr %q", c.answer, err, said)
+			t.Errorf("%s with --wait: error %v, stderr %q", c.response, err, said)
 		}
 	}
 }

@@ -40,7 +40,7 @@ func TestADeclinedCardIsReplayed(t *testing.T) {
 		for _, replayed := range []string{"", "true"} {
 			a := charge(service, name)
 			if a.Code != http.StatusPaymentRequired || !strings.Contains(a.Body.String(), "card declined") || a.Header().Get("Idempotent-Replayed") != replayed {
-				t.Errorf("%s answered %d %s, %v", name, a.Code, a.Body, a.Header())
+				t.Errorf("%s responded with %d %s, %v", name, a.Code, a.Body, a.Header())
 			}
 		}
 		if runs != 1 {

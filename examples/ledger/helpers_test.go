@@ -27,7 +27,7 @@ import (
 //	/unrepeated         the same, without repeat_for
 //	/transfer           book alone
 //
-// charge sends the input to the test, whose answer is a plan. book inserts the kind into the table
+// charge sends the input to the test, whose response is a plan. book inserts the kind into the table
 // booked, and then follows that plan, or the input if there was no charge.
 type plan struct {
 	SQL     string            `json:"sql,omitempty"`   // to run
@@ -46,7 +46,7 @@ type service struct {
 	operation string
 	token     string
 	charges   atomic.Int64
-	processor atomic.Pointer[func(operation, input string) *plan] // nil from it is an error
+	provider  atomic.Pointer[func(operation, input string) *plan] // nil from it is an error
 
 	fingerprint string  // for Onced-Fingerprint, unless it is empty
 	goLog       *logged // nil for other languages
@@ -69,7 +69,7 @@ func (s *service) try(t *testing.T, cases map[string]func(*service)) {
 			s.t, s.db.t, s.operation, s.fingerprint = t, t, rand.Text(), ""
 			s.db.exec("DELETE FROM booked; DELETE FROM onced_ledger")
 			s.charges.Store(0)
-			s.processorAnswers(&created)
+			s.providerResponds(&created)
 			try(s)
 		})
 	}
@@ -83,7 +83,7 @@ const (
 )
 
 var helperCases = map[string]func(*service){
-	"every attempt and question gets the one answer": func(s *service) {
+	"every attempt and outcome check gets the one response": func(s *service) {
 		s.send("/default", 5, input).wants(201, createdBody, "Content-Type: application/json")
 		s.send("/default", 6, `{"body":"é","status":1}`).wants(201, createdBody)
 		s.ask(6).wants(200, createdBody, "Onced-Outcome: 201", "Onced-Fence: 6", "Content-Type: application/json")
@@ -101,17 +101,17 @@ var helperCases = map[string]func(*service){
 	"begun is committed, and no connection is held during the charge": func(s *service) {
 		s.onCharge(func(operation, _ string) *plan {
 			s.db.wants("begun", "SELECT state FROM onced_ledger WHERE operation = $1", operation)
-			s.processorAnswers(&created)
+			s.providerResponds(&created)
 			s.ask(5).wants(200, createdBody, "Onced-Outcome: 201") // this needs the pool's only connection
 			return &plan{Status: 202}
 		})
 		s.send("/default", 5, input).wants(201, createdBody)
 		s.wantsDone(2, "default")
 	},
-	"the question finishes the right kind, with the stored input": func(s *service) {
-		s.processorAnswers(nil)
+	"the outcome check finishes the right kind, with the stored input": func(s *service) {
+		s.providerResponds(nil)
 		s.send("/refund", 5, input).wants(408, "unknown")
-		s.processorAnswers(&plan{Status: 201, Throw: "charge"})
+		s.providerResponds(&plan{Status: 201, Throw: "charge"})
 		s.ask(5).wants(200, "", "Onced-Outcome: pending", "Onced-Fence: 5")
 		s.onCharge(func(operation, sent string) *plan {
 			var got plan
@@ -125,12 +125,12 @@ var helperCases = map[string]func(*service){
 	},
 	"an error of book leaves the row begun": func(s *service) {
 		for _, p := range s.failingPlans() {
-			s.processorAnswers(&p)
+			s.providerResponds(&p)
 			s.send("/default", 5, input).wants(408, "unknown")
 			s.ask(5).wants(200, "", "Onced-Outcome: pending")
 			s.db.wants("begun 0", "SELECT state || ' ' || (SELECT count(*) FROM booked) FROM onced_ledger")
 		}
-		s.processorAnswers(&created)
+		s.providerResponds(&created)
 		s.ask(5).wants(200, createdBody, "Onced-Outcome: 201")
 		s.wantsDone(2*len(s.failingPlans())+1, "default")
 	},
@@ -138,7 +138,7 @@ var helperCases = map[string]func(*service){
 		s.db.exec("CREATE SEQUENCE tries MAXVALUE 3 CYCLE")
 		third := created
 		third.SQL = "DO $$ BEGIN CASE nextval('tries') WHEN 1 THEN RAISE serialization_failure; WHEN 2 THEN RAISE deadlock_detected; ELSE END CASE; END $$"
-		s.processorAnswers(&third)
+		s.providerResponds(&third)
 		s.send("/unrepeated", 5, input).wants(201, createdBody)
 		s.wantsDone(1, "unrepeated")
 		s.operation = rand.Text()
@@ -147,9 +147,9 @@ var helperCases = map[string]func(*service){
 		s.wantsDone(1, "transfer")
 	},
 	"without repeat_for a charge is not repeated": func(s *service) {
-		s.processorAnswers(nil)
+		s.providerResponds(nil)
 		s.send("/unrepeated", 5, input).wants(408, "unknown")
-		s.processorAnswers(&created)
+		s.providerResponds(&created)
 		s.ask(5).wants(200, "", "Onced-Outcome: pending")
 		s.send("/unrepeated", 6, input).wants(408, "unknown")
 		s.wantsDone(1, "")
@@ -176,12 +176,12 @@ var helperCases = map[string]func(*service){
 		s.wantsDone(2, "default default")
 	},
 	"bytes and headers are kept": func(s *service) {
-		s.processorAnswers(&plan{Status: 402, Hex: "00ff5c0a", Headers: map[string]string{"content-type": "image/x", "Location": "/7"}})
+		s.providerResponds(&plan{Status: 402, Hex: "00ff5c0a", Headers: map[string]string{"content-type": "image/x", "Location": "/7"}})
 		s.send("/default", 5, input).wants(402, "\x00\xff\\\n", "Content-Type: image/x", "Location: /7")
 		s.ask(5).wants(200, "\x00\xff\\\n", "Onced-Outcome: 402", "Content-Type: image/x", "Location: /7")
 	},
-	"an answer may have no body": func(s *service) {
-		s.processorAnswers(&plan{Status: 204})
+	"a response may have no body": func(s *service) {
+		s.providerResponds(&plan{Status: 204})
 		s.send("/default", 5, input).wants(204, "")
 		s.ask(5).wants(200, "", "Onced-Outcome: 204")
 	},
@@ -210,18 +210,18 @@ func encode(v any) string {
 
 func startService(t *testing.T, name string) *service {
 	s := &service{db: newDatabase(t, "CREATE TABLE booked (kind text)")}
-	processor := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+	provider := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		s.charges.Add(1)
 		sent, _ := io.ReadAll(r.Body)
-		if p := (*s.processor.Load())(r.Header.Get("Idempotency-Key"), string(sent)); p != nil {
+		if p := (*s.provider.Load())(r.Header.Get("Idempotency-Key"), string(sent)); p != nil {
 			fmt.Fprint(w, encode(p))
 		} else {
 			w.WriteHeader(http.StatusBadGateway)
 		}
 	}))
-	t.Cleanup(processor.Close)
+	t.Cleanup(provider.Close)
 	if goLibraries[name] != nil {
-		s.startGo(t, name, processor.URL)
+		s.startGo(t, name, provider.URL)
 		return s
 	}
 	addr := loopback.FreeFor(t, 1)[0]
@@ -233,7 +233,7 @@ func startService(t *testing.T, name string) *service {
 		command = uvicorn(t, "testdata", "service:"+name, port)
 	}
 	program := proof.NewProgram(t, name, addr, command...)
-	program.Env = []string{"DATABASE_URL=" + s.db.url(postgres.addr), "PROCESSOR_URL=" + processor.URL, "PORT=" + port}
+	program.Env = []string{"DATABASE_URL=" + s.db.url(postgres.addr), "PROCESSOR_URL=" + provider.URL, "PORT=" + port}
 	if err := program.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -241,11 +241,11 @@ func startService(t *testing.T, name string) *service {
 	return s
 }
 
-func (s *service) onCharge(charge func(operation, input string) *plan) { s.processor.Store(&charge) }
+func (s *service) onCharge(charge func(operation, input string) *plan) { s.provider.Store(&charge) }
 
-func (s *service) processorAnswers(p *plan) { s.onCharge(func(string, string) *plan { return p }) }
+func (s *service) providerResponds(p *plan) { s.onCharge(func(string, string) *plan { return p }) }
 
-// wantsDone checks how often the processor was called, and what is booked.
+// wantsDone checks how often the provider was called, and what is booked.
 func (s *service) wantsDone(charges int, booked string) {
 	s.t.Helper()
 	if got := s.charges.Load(); got != int64(charges) {
@@ -254,7 +254,7 @@ func (s *service) wantsDone(charges int, booked string) {
 	s.db.wants(booked, "SELECT string_agg(kind, ' ') FROM booked")
 }
 
-// reply is an answer of the service.
+// reply is a response of the service.
 type reply struct {
 	t      *testing.T
 	status int
@@ -280,8 +280,8 @@ func (s *service) send(path string, fence int, body string) reply {
 		return reply{t: s.t, body: err.Error()}
 	}
 	defer res.Body.Close()
-	answer, _ := io.ReadAll(res.Body) // a part of it is not what the case wants
-	return reply{s.t, res.StatusCode, res.Header, string(answer)}
+	response, _ := io.ReadAll(res.Body) // a part of it is not what the case wants
+	return reply{s.t, res.StatusCode, res.Header, string(response)}
 }
 
 // wants checks the status, a part of the body, and headers such as "Retry-After: 1".
@@ -297,7 +297,7 @@ func (r reply) wants(status int, body string, headers ...string) {
 	}
 }
 
-func TestAddWorkRefusesMistakes(t *testing.T) {
+func TestAddWorkRefusesMisuse(t *testing.T) {
 	ledger := new(client.Ledger)
 	valid := client.Work[order, string]{Charge: charge, Book: book}
 	client.AddWork(ledger, "taken", valid)

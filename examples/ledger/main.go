@@ -30,7 +30,7 @@ import (
 
 var (
 	secret    = []byte(os.Getenv("JWT_SECRET"))
-	processor = "http://" + cmp.Or(os.Getenv("PROCESSOR_ADDR"), "127.0.0.1:9901")
+	provider  = "http://" + cmp.Or(os.Getenv("PROCESSOR_ADDR"), "127.0.0.1:9901")
 	printable = regexp.MustCompile(`^\PC{1,200}$`)
 )
 
@@ -121,7 +121,7 @@ func charge(ctx context.Context, operation string, o order) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	r, err := http.NewRequestWithContext(ctx, http.MethodPost, processor+"/charges", bytes.NewReader(body))
+	r, err := http.NewRequestWithContext(ctx, http.MethodPost, provider+"/charges", bytes.NewReader(body))
 	if err != nil {
 		return "", err
 	}
@@ -160,14 +160,14 @@ func book(ctx context.Context, tx *sql.Tx, o order, chargeID string) (*client.Re
 }
 
 func declined() (*client.Response, error) {
-	return answer(http.StatusPaymentRequired, map[string]any{"error": "the card was declined"})
+	return jsonResponse(http.StatusPaymentRequired, map[string]any{"error": "the card was declined"})
 }
 
 func booked(chargeID string, booking int) (*client.Response, error) {
-	return answer(http.StatusCreated, map[string]any{"id": chargeID, "booking": booking})
+	return jsonResponse(http.StatusCreated, map[string]any{"id": chargeID, "booking": booking})
 }
 
-func answer(status int, body any) (*client.Response, error) {
+func jsonResponse(status int, body any) (*client.Response, error) {
 	res, err := client.JSON(body)
 	if err == nil {
 		res.Status = status

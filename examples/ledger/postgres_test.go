@@ -186,7 +186,7 @@ const reportSteps = `
 var reportedStep = regexp.MustCompile("\x00Mstep (\\w+) ([^\x00]+)\x00")
 
 // databaseRelay is a proxy between a shop and PostgreSQL. It takes the notices of reportSteps out,
-// and holds the rest of the answer while the proof kills a process. So the shop cannot commit first.
+// and holds the rest of the response while the proof kills a process. So the shop cannot commit first.
 type databaseRelay struct {
 	addr  string
 	mu    sync.Mutex

@@ -49,7 +49,7 @@ func TestTheStripeRecipe(t *testing.T) {
 }
 
 // newORMShop creates the tables of a shop that books through an ORM, and returns the shop without starting it.
-func newORMShop(t *testing.T, stack, addr, databaseAddr, processorAddr string, d *database) *proof.Program {
+func newORMShop(t *testing.T, stack, addr, databaseAddr, providerAddr string, d *database) *proof.Program {
 	_, port, _ := net.SplitHostPort(addr)
 	command := uvicorn(t, "testdata:../fastapi", "sqlalchemy_shop:app", port)
 	if stack == "django" {
@@ -60,7 +60,7 @@ func newORMShop(t *testing.T, stack, addr, databaseAddr, processorAddr string, d
 		d.exec(client.LedgerSQL + read(t, "../fastapi/schema.sql"))
 	}
 	shop := proof.NewProgram(t, "shop", addr, command...)
-	shop.Env = []string{"STACK=" + stack, "DATABASE_URL=" + d.url(databaseAddr), "JWT_SECRET=" + jwtSecret, "PROCESSOR_ADDR=" + processorAddr}
+	shop.Env = []string{"STACK=" + stack, "DATABASE_URL=" + d.url(databaseAddr), "JWT_SECRET=" + jwtSecret, "PROCESSOR_ADDR=" + providerAddr}
 	return shop
 }
 
@@ -72,7 +72,7 @@ func TestEachOrderIsChargedAndBookedOnceThroughAPythonORM(t *testing.T) {
 			d := newSchema(t)
 			p := proof.New(t, payments(t))
 			relay := newDatabaseRelay(t, p)
-			shop := newORMShop(t, stack, p.ShopAddr, relay.addr, p.ProcessorAddr, d)
+			shop := newORMShop(t, stack, p.ShopAddr, relay.addr, p.ProviderAddr, d)
 			d.exec(reportSteps)
 			p.Run(proof.Shop{Service: shop, Settings: "../" + example + "/gateway.yaml", Token: newToken, Database: relay, Rounds: 1})
 			d.wants("0", "SELECT count(*) FROM onced_ledger WHERE state = 'begun'")

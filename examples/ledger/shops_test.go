@@ -32,10 +32,10 @@ var shops = map[string]func(t *testing.T, port string) []string{
 var jwtSecret = rand.Text() + rand.Text()
 
 // newShop returns a shop without starting it.
-func newShop(t *testing.T, dir, addr, databaseURL, processorAddr string) *proof.Program {
+func newShop(t *testing.T, dir, addr, databaseURL, providerAddr string) *proof.Program {
 	_, port, _ := net.SplitHostPort(addr)
 	shop := proof.NewProgram(t, "shop", addr, shops[dir](t, port)...)
-	shop.Env = []string{"DATABASE_URL=" + databaseURL, "JWT_SECRET=" + jwtSecret, "PORT=" + port, "PROCESSOR_ADDR=" + processorAddr}
+	shop.Env = []string{"DATABASE_URL=" + databaseURL, "JWT_SECRET=" + jwtSecret, "PORT=" + port, "PROCESSOR_ADDR=" + providerAddr}
 	return shop
 }
 
@@ -54,7 +54,7 @@ func TestEachOrderIsChargedAndBookedOnceWhicheverProcessDies(t *testing.T) {
 			d := newDatabase(t, read(t, "../"+dir+"/schema.sql"), reportSteps)
 			p := proof.New(t, payments(t))
 			relay := newDatabaseRelay(t, p)
-			shop := newShop(t, dir, p.ShopAddr, d.url(relay.addr), p.ProcessorAddr)
+			shop := newShop(t, dir, p.ShopAddr, d.url(relay.addr), p.ProviderAddr)
 			p.Run(proof.Shop{Service: shop, Settings: "../" + dir + "/gateway.yaml", Token: newToken, Database: relay, Rounds: 1})
 			d.wants("0", "SELECT count(*) FROM onced_ledger WHERE state = 'begun'")
 		})
@@ -100,7 +100,7 @@ func TestTheShopsPassSettleCheckAndRefuseWhatIsWrong(t *testing.T) {
 			}
 
 			shop.settleCheck(addrs[1])
-			// The check cannot see the bookings. Each must be the one that an answer names.
+			// The check cannot see the bookings. Each must be the one that a response names.
 			d.wants("true", `
 				SELECT (SELECT array_agg(id ORDER BY id) FROM bookings) = array_agg(booking ORDER BY booking)
 				FROM (SELECT (convert_from(body, 'UTF8')::json ->> 'booking')::integer FROM onced_ledger WHERE status = 201) answers (booking)`)
@@ -108,19 +108,19 @@ func TestTheShopsPassSettleCheckAndRefuseWhatIsWrong(t *testing.T) {
 	}
 }
 
-// startPayments starts the service of examples/payments, or with the argument "processor" that.
-func startPayments(t *testing.T, addr, processorAddr string, args ...string) error {
+// startPayments starts the service of examples/payments, or with the argument "provider" that.
+func startPayments(t *testing.T, addr, providerAddr string, args ...string) error {
 	p, db := proof.NewProgram(t, "payments", addr, append([]string{payments(t)}, args...)...), filepath.Join(t.TempDir(), "db")
-	p.Env = []string{proof.ReportsTo + "=nobody", "PAYMENTS_ADDR=" + addr, "PAYMENTS_DB=" + db, "PROCESSOR_ADDR=" + processorAddr, "PROCESSOR_DB=" + db}
+	p.Env = []string{proof.ReportsTo + "=nobody", "PAYMENTS_ADDR=" + addr, "PAYMENTS_DB=" + db, "PROCESSOR_ADDR=" + providerAddr, "PROCESSOR_DB=" + db}
 	return p.Start()
 }
 
 // settleCheck runs onced settle check, which must pass.
 //
 // On a busy machine the check may hang up before the shop has begun. The shop then rightly says that
-// nothing was done, and the check warns, since it cannot see the processor. This test can: had the
+// nothing was done, and the check warns, since it cannot see the provider. This test can: had the
 // card been charged, that charge would have no booking.
-func (s *service) settleCheck(processorAddr string) {
+func (s *service) settleCheck(providerAddr string) {
 	out, err := exec.Command(onced(s.t), "settle", "check", s.url+"/charges/outcome", "--path", "/charges", "--timeout", "60s", "--wait", "2m",
 		"--header", "Authorization:Bearer "+s.token, "--header", "Content-Type:application/json",
 		"--body", orderWith("tok_slow"), "--failing-body", orderWith("tok_fails")).CombinedOutput()
@@ -129,7 +129,7 @@ func (s *service) settleCheck(processorAddr string) {
 	if err != nil || warns || !strings.Contains(string(out), "ok: for a request that did its work and then failed") || !strings.Contains(string(out), "ok: the service marks") {
 		s.t.Fatalf("the check did not pass: %v", err)
 	}
-	if charged, booked := s.chargesAt("http://"+processorAddr+"/charges"), s.chargesAt(s.url+"/bookings"); len(charged) == 0 || !slices.Equal(charged, booked) {
+	if charged, booked := s.chargesAt("http://"+providerAddr+"/charges"), s.chargesAt(s.url+"/bookings"); len(charged) == 0 || !slices.Equal(charged, booked) {
 		s.t.Errorf("charged are %s, and booked %s", charged, booked)
 	}
 }

@@ -72,7 +72,7 @@ func TestTheFileCanBeAppliedAgainAndAtTheSameTime(t *testing.T) {
 	wantsStep(t, d, ask("op", 5), work)
 }
 
-func TestAnAttemptThatComesAfterItsQuestionIsRefused(t *testing.T) {
+func TestAnAttemptThatComesAfterItsOutcomeCheckIsRefused(t *testing.T) {
 	t.Parallel()
 	d := newDatabase(t)
 	for _, s := range [][2]string{
@@ -219,7 +219,7 @@ func TestAChargeIsRepeatedOnlyWithinRepeatFor(t *testing.T) {
 	d.wants("begun", "SELECT state FROM onced_ledger")
 }
 
-func TestMistakesAreRefusedAndLeaveTheRowBegun(t *testing.T) {
+func TestMisuseIsRefusedAndLeavesTheRowBegun(t *testing.T) {
 	t.Parallel()
 	d := newDatabase(t)
 	wantsStep(t, d, begin("op", 5), work)
@@ -238,13 +238,13 @@ func TestMistakesAreRefusedAndLeaveTheRowBegun(t *testing.T) {
 	} {
 		wantsStep(t, d, call, want)
 	}
-	answers := map[string]string{`201, '{"Onced-Outcome":"none"}'`: "cannot be stored", `201, '{"A":1}'`: "cannot be stored", `201, '{"A: b":"c"}'`: "cannot be stored"}
+	responses := map[string]string{`201, '{"Onced-Outcome":"none"}'`: "cannot be stored", `201, '{"A":1}'`: "cannot be stored", `201, '{"A: b":"c"}'`: "cannot be stored"}
 	for status := range strings.FieldsSeq("NULL 100 307 308 401 408 421 425 429 500 503") {
-		answers[status+", NULL"] = "is not final"
+		responses[status+", NULL"] = "is not final"
 	}
-	for answer, want := range answers {
-		if _, err := d.Exec(`SELECT onced_finish('op'); SELECT onced_answer('op', ` + answer + `, '')`); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("the answer %s: got %v, want %s", answer, err, want)
+	for response, want := range responses {
+		if _, err := d.Exec(`SELECT onced_finish('op'); SELECT onced_answer('op', ` + response + `, '')`); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("the response %s: got %v, want %s", response, err, want)
 		}
 	}
 	d.wants("begun refused", "SELECT string_agg(state, ' ' ORDER BY operation) FROM onced_ledger")
@@ -262,13 +262,13 @@ func TestTwoCallersAtEveryIsolationLevel(t *testing.T) {
 			rollsBack    bool
 			second, want string
 		}{
-			"a question waits for begin":         {first: []string{begin("op", 5)}, second: ask("op", 5), want: work},
-			"begin waits for a question":         {first: []string{ask("op", 5)}, second: begin("op", 5), want: tooLate},
-			"begin waits for a later question":   {before: ask("op", 4), first: []string{ask("op", 5)}, second: begin("op", 5), want: tooLate},
-			"a question waits for a later begin": {before: ask("op", 4), first: []string{begin("op", 5)}, second: ask("op", 5), want: work},
-			"begin is rolled back":               {first: []string{begin("op", 5)}, rollsBack: true, second: ask("op", 5), want: none},
-			"two finish":                         {before: begin("op", 5), first: finishes, second: "onced_finish('op')", want: "201 {} first"},
-			"finish is rolled back":              {before: begin("op", 5), first: finishes, rollsBack: true, second: "onced_finish('op')", want: work},
+			"an outcome check waits for begin":         {first: []string{begin("op", 5)}, second: ask("op", 5), want: work},
+			"begin waits for an outcome check":         {first: []string{ask("op", 5)}, second: begin("op", 5), want: tooLate},
+			"begin waits for a later outcome check":    {before: ask("op", 4), first: []string{ask("op", 5)}, second: begin("op", 5), want: tooLate},
+			"an outcome check waits for a later begin": {before: ask("op", 4), first: []string{begin("op", 5)}, second: ask("op", 5), want: work},
+			"begin is rolled back":                     {first: []string{begin("op", 5)}, rollsBack: true, second: ask("op", 5), want: none},
+			"two finish":                               {before: begin("op", 5), first: finishes, second: "onced_finish('op')", want: "201 {} first"},
+			"finish is rolled back":                    {before: begin("op", 5), first: finishes, rollsBack: true, second: "onced_finish('op')", want: work},
 		} {
 			d.exec("DELETE FROM onced_ledger")
 			if tc.before != "" {
@@ -279,11 +279,11 @@ func TestTwoCallersAtEveryIsolationLevel(t *testing.T) {
 			for _, call := range tc.first {
 				step(first, call)
 			}
-			answered := make(chan string, 1)
-			go func() { answered <- step(second, tc.second) }()
+			responded := make(chan string, 1)
+			go func() { responded <- step(second, tc.second) }()
 			err := eventually.NoError(func() error {
-				if len(answered) == 0 && result(d, "SELECT cardinality(pg_blocking_pids("+pid+"))") != "1" {
-					return fmt.Errorf("%s, %s: the second caller neither waits nor answers", level, name)
+				if len(responded) == 0 && result(d, "SELECT cardinality(pg_blocking_pids("+pid+"))") != "1" {
+					return fmt.Errorf("%s, %s: the second caller neither waits nor responds", level, name)
 				}
 				return nil
 			})
@@ -295,7 +295,7 @@ func TestTwoCallersAtEveryIsolationLevel(t *testing.T) {
 			} else {
 				err = first.Commit()
 			}
-			got := <-answered
+			got := <-responded
 			_ = second.Rollback() // the next case empties the table anyway
 			if level != sql.LevelReadCommitted && strings.Contains(got, "SQLSTATE 40001") {
 				got = step(d, tc.second) // as the gateway asks again

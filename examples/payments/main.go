@@ -4,10 +4,10 @@
 //	payments processor   the company that charges the cards, on $PROCESSOR_ADDR, with its charges in the file $PROCESSOR_DB
 //
 //	POST /charges {"amount":4200,"card":"tok_visa"}  charges; amount in cents
-//	GET  /charges                                    lists what the processor has charged
+//	GET  /charges                                    lists what the provider has charged
 //	GET  /bookings                                   lists what the service has booked
 //
-// The processor declines the card tok_declined, and takes a second for tok_slow. processor.go
+// The provider declines the card tok_declined, and takes a second for tok_slow. provider.go
 // lists all its cards.
 //
 // If a request reaches the service directly, each retry charges again. Through onced it charges
@@ -50,9 +50,9 @@ func main() {
 	}
 }
 
-// run starts the service or the processor, and stops it when ctx ends.
+// run starts the service or the provider, and stops it when ctx ends.
 func run(ctx context.Context, args []string) error {
-	processorAddr := cmp.Or(os.Getenv("PROCESSOR_ADDR"), "127.0.0.1:9901")
+	providerAddr := cmp.Or(os.Getenv("PROCESSOR_ADDR"), "127.0.0.1:9901")
 	switch command := strings.Join(args, " "); command {
 	case "":
 		db, err := open(cmp.Or(os.Getenv("PAYMENTS_DB"), "payments.db"), serviceSchema, addedColumns...)
@@ -60,14 +60,14 @@ func run(ctx context.Context, args []string) error {
 			return err
 		}
 		defer db.Close()
-		return serve(ctx, cmp.Or(os.Getenv("PAYMENTS_ADDR"), "127.0.0.1:9900"), (&service{db, &url.URL{Scheme: "http", Host: processorAddr}}).routes())
+		return serve(ctx, cmp.Or(os.Getenv("PAYMENTS_ADDR"), "127.0.0.1:9900"), (&service{db, &url.URL{Scheme: "http", Host: providerAddr}}).routes())
 	case "processor":
-		db, err := open(cmp.Or(os.Getenv("PROCESSOR_DB"), "processor.db"), processorSchema)
+		db, err := open(cmp.Or(os.Getenv("PROCESSOR_DB"), "processor.db"), providerSchema)
 		if err != nil {
 			return err
 		}
 		defer db.Close()
-		return serve(ctx, processorAddr, (&processor{db}).routes())
+		return serve(ctx, providerAddr, (&provider{db}).routes())
 	default:
 		return fmt.Errorf(`there is no command %q: run "payments" or "payments processor"`, command)
 	}
@@ -146,8 +146,8 @@ func readCharge(w http.ResponseWriter, r *http.Request) (c charge, order string,
 	return c, asked.Order, errors.Join(errs...)
 }
 
-// answer sends v as a line of JSON.
-func answer(w http.ResponseWriter, status int, v any) {
+// respond sends v as a line of JSON.
+func respond(w http.ResponseWriter, status int, v any) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
 	// The client may have disconnected.
@@ -155,5 +155,5 @@ func answer(w http.ResponseWriter, status int, v any) {
 }
 
 func refuse(w http.ResponseWriter, status int, why error) {
-	answer(w, status, map[string]string{"error": why.Error()})
+	respond(w, status, map[string]string{"error": why.Error()})
 }

@@ -14,7 +14,7 @@ import (
 )
 
 // TestEachOrderIsChargedAndBookedOnceWhicheverProcessDies kills a gateway, a node, the service or the
-// processor between every two steps of a charge, while other orders are in flight.
+// provider between every two steps of a charge, while other orders are in flight.
 func TestEachOrderIsChargedAndBookedOnceWhicheverProcessDies(t *testing.T) {
 	p := proof.New(t, os.Args[0])
 	service := proof.NewProgram(t, "service", p.ShopAddr, os.Args[0])
@@ -23,8 +23,8 @@ func TestEachOrderIsChargedAndBookedOnceWhicheverProcessDies(t *testing.T) {
 	p.Run(proof.Shop{Service: service, Settings: "gateway.yaml", Token: func() string { return "a" }, Rounds: 3})
 }
 
-// TestMain can also run the service or the processor, as a separate process. Before each commit,
-// the process reports it to the test, and waits for the answer.
+// TestMain can also run the service or the provider, as a separate process. Before each commit,
+// the process reports it to the test, and waits for the response.
 func TestMain(m *testing.M) {
 	if at := os.Getenv(proof.ReportsTo); at != "" {
 		sqlite3.AutoExtension(func(c *sqlite3.Conn) error {

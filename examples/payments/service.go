@@ -19,16 +19,16 @@ import (
 	"time"
 )
 
-// The service charges cards through a payment processor. Requests come through onced, which
-// forwards a customer's request and its retries with the same Onced-Operation. If an answer is
-// lost, onced asks POST /charges/outcome what became of the charge: this is "the question".
+// The service charges cards through a payment provider. Requests come through onced, which
+// forwards a customer's request and its retries with the same Onced-Operation. If a response is
+// lost, onced asks POST /charges/outcome what became of the charge: an outcome check.
 //
 // Each operation has one row. The row is committed before the card is charged, and updated with the
-// answer afterwards. So after any crash, its state says what became of the charge. A row starts as
+// response afterwards. So after any crash, its state says what became of the charge. A row starts as
 // begun, or as refused if onced asks before the request arrives. It only moves from refused to begun
 // to done.
 //
-// A question and an attempt that is still alive may both finish a charge. Only one of them moves the
+// An outcome check and an attempt that is still alive may both finish a charge. Only one of them moves the
 // row to done, and only that one books the charge, in the same transaction.
 //
 // On PostgreSQL, use the ledger instead of copying this file. docs/gateway/ledger.md has the rules.
@@ -62,8 +62,8 @@ var addedColumns = []string{
 
 const (
 	refused = "refused" // nothing was charged, and no attempt up to this fence may begin
-	begun   = "begun"   // perhaps charged: only the processor knows
-	done    = "done"    // charged or declined: the answer is stored
+	begun   = "begun"   // perhaps charged: only the provider knows
+	done    = "done"    // charged or declined: the response is stored
 )
 
 // Statements for service.write. Each changes the row only if its state allows that.
@@ -89,11 +89,11 @@ const (
 )
 
 const (
-	// processorTimeout is less than the time that onced gives the service (--timeout).
-	processorTimeout = 30 * time.Second
-	// processorKeyLifetime is how long the processor is certain to remember an Idempotency-Key. Most remember
+	// providerTimeout is less than the time that onced gives the service (--timeout).
+	providerTimeout = 30 * time.Second
+	// providerKeyLifetime is how long the provider is certain to remember an Idempotency-Key. Most remember
 	// it for 24 hours.
-	processorKeyLifetime = 23 * time.Hour
+	providerKeyLifetime = 23 * time.Hour
 )
 
 var (
@@ -102,15 +102,15 @@ var (
 )
 
 type service struct {
-	db        *sql.DB
-	processor *url.URL
+	db       *sql.DB
+	provider *url.URL
 }
 
 func (s *service) routes() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("POST /charges", s.charge)
 	mux.HandleFunc("POST /charges/outcome", s.outcome)
-	mux.Handle("GET /charges", httputil.NewSingleHostReverseProxy(s.processor))
+	mux.Handle("GET /charges", httputil.NewSingleHostReverseProxy(s.provider))
 	mux.HandleFunc("GET /bookings", s.bookings)
 	// Names the caller for the gateway. This shop has no login, so every token is its one customer's.
 	mux.HandleFunc("GET /me", func(w http.ResponseWriter, _ *http.Request) { fmt.Fprint(w, `{"sub":"customer"}`) })
@@ -130,7 +130,7 @@ type operation struct {
 	accepted     string
 	refusedFence sql.NullInt64
 	status       int
-	answer       []byte
+	response     []byte
 }
 
 // has reports whether a fingerprint is that of the attempt that began, or was accepted since.
@@ -228,7 +228,7 @@ func (s *service) outcome(w http.ResponseWriter, r *http.Request) {
 }
 
 // write changes the row of an operation, and returns the new row. Both happen in one transaction.
-// So if an attempt and a question arrive at the same time, the second one sees what the first one
+// So if an attempt and an outcome check arrive at the same time, the second one sees what the first one
 // has done. If this call is the one that moves the row to done, it also books the charge.
 func (s *service) write(ctx context.Context, statement, name string, values ...any) (operation, error) {
 	o := operation{name: name}
@@ -246,7 +246,7 @@ func (s *service) write(ctx context.Context, statement, name string, values ...a
 		return o, err
 	}
 	err = tx.QueryRowContext(ctx, `SELECT state, begun, amount, card, order_id, fingerprint, other_fence, accepted, refused_fence, status, answer FROM charges WHERE operation = ?`, name).
-		Scan(&o.state, &o.begun, &o.charge.Amount, &o.charge.Card, &o.order, &o.fingerprint, &o.otherFence, &o.accepted, &o.refusedFence, &o.status, &o.answer)
+		Scan(&o.state, &o.begun, &o.charge.Amount, &o.charge.Card, &o.order, &o.fingerprint, &o.otherFence, &o.accepted, &o.refusedFence, &o.status, &o.response)
 	if err != nil {
 		return o, err
 	}
@@ -265,7 +265,7 @@ func book(ctx context.Context, tx *sql.Tx, o operation) error {
 		return nil // the provider refused the charge
 	}
 	var made charge
-	if err := json.Unmarshal(o.answer, &made); err != nil {
+	if err := json.Unmarshal(o.response, &made); err != nil {
 		return fmt.Errorf("read the processor's answer: %w", err)
 	}
 	_, err := tx.ExecContext(ctx, `INSERT INTO bookings (operation, charge, amount) VALUES (?, ?, ?)`, o.name, made.ID, made.Amount)
@@ -280,35 +280,35 @@ func (s *service) bookings(w http.ResponseWriter, r *http.Request) {
 		refuse(w, http.StatusInternalServerError, err)
 		return
 	}
-	answer(w, http.StatusOK, map[string]json.RawMessage{"bookings": list})
+	respond(w, http.StatusOK, map[string]json.RawMessage{"bookings": list})
 }
 
-// finish asks the processor to charge the card, and stores the answer. It runs again until the
+// finish asks the provider to charge the card, and stores the response. It runs again until the
 // outcome is known, perhaps at the same time as an earlier call. That is safe: for the same
-// Idempotency-Key the processor charges once, and always gives the same answer. It is not enough to
-// ask the processor whether it knows the key, since an earlier request may still arrive there.
+// Idempotency-Key the provider charges once, and always gives the same response. It is not enough to
+// ask the provider whether it knows the key, since an earlier request may still arrive there.
 func (s *service) finish(ctx context.Context, o operation) (operation, error) {
 	switch {
 	case o.state == done:
 		return o, nil
-	case time.Since(time.Unix(o.begun, 0)) > processorKeyLifetime:
+	case time.Since(time.Unix(o.begun, 0)) > providerKeyLifetime:
 		return o, errors.New("the processor may have forgotten the key and charge again: look there for the charge")
 	}
-	status, answer, err := s.askProcessor(ctx, o)
+	status, response, err := s.askProvider(ctx, o)
 	if err != nil {
 		return o, err
 	}
-	return s.write(ctx, complete, o.name, status, answer)
+	return s.write(ctx, complete, o.name, status, response)
 }
 
-func (s *service) askProcessor(ctx context.Context, o operation) (status int, answer []byte, err error) {
-	ctx, cancel := context.WithTimeout(ctx, processorTimeout)
+func (s *service) askProvider(ctx context.Context, o operation) (status int, response []byte, err error) {
+	ctx, cancel := context.WithTimeout(ctx, providerTimeout)
 	defer cancel()
 	body, err := json.Marshal(o.charge)
 	if err != nil {
 		return 0, nil, err
 	}
-	r, err := http.NewRequestWithContext(ctx, http.MethodPost, s.processor.JoinPath("charges").String(), bytes.NewReader(body))
+	r, err := http.NewRequestWithContext(ctx, http.MethodPost, s.provider.JoinPath("charges").String(), bytes.NewReader(body))
 	if err != nil {
 		return 0, nil, err
 	}
@@ -318,14 +318,14 @@ func (s *service) askProcessor(ctx context.Context, o operation) (status int, an
 		return 0, nil, err
 	}
 	defer res.Body.Close()
-	answer, err = io.ReadAll(res.Body)
+	response, err = io.ReadAll(res.Body)
 	switch {
 	case err != nil:
 		return 0, nil, err
-	case !isResult(res.StatusCode, answer, o.first || res.Header.Get("Idempotent-Replayed") == "true"):
-		return 0, nil, fmt.Errorf("the processor answered %s: %s", res.Status, answer)
+	case !isResult(res.StatusCode, response, o.first || res.Header.Get("Idempotent-Replayed") == "true"):
+		return 0, nil, fmt.Errorf("the processor answered %s: %s", res.Status, response)
 	}
-	return res.StatusCode, answer, nil
+	return res.StatusCode, response, nil
 }
 
 // isResult reports whether the provider's response says what became of the charge. A refusal does:
@@ -372,10 +372,10 @@ func (m marker) WriteHeader(status int) {
 func (o operation) send(w http.ResponseWriter, status int) {
 	w.Header().Set("Content-Type", "application/json")
 	w.WriteHeader(status)
-	_, _ = w.Write(o.answer) // the client may have disconnected
+	_, _ = w.Write(o.response) // the client may have disconnected
 }
 
-// unknown answers that the card may have been charged. After a 408, onced asks for the outcome. It
+// unknown responds that the card may have been charged. After a 408, onced asks for the outcome. It
 // would record any other marked error, and every retry would get that.
 func unknown(w http.ResponseWriter, err error) {
 	log.Println("an outcome is not known yet:", err)

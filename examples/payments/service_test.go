@@ -18,14 +18,14 @@ import (
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
-// rig is the service and a processor, with a proxy between them.
+// rig is the service and a provider, with a proxy between them.
 type rig struct {
-	t         *testing.T
-	service   *service
-	server    *httptest.Server
-	processor *httptest.Server
-	// way handles every request to the processor. It may lose them.
-	way func(w http.ResponseWriter, r *http.Request, processor http.Handler)
+	t        *testing.T
+	service  *service
+	server   *httptest.Server
+	provider *httptest.Server
+	// way handles every request to the provider. It may lose them.
+	way func(w http.ResponseWriter, r *http.Request, provider http.Handler)
 	// fingerprint is sent as Onced-Fingerprint, unless it is empty.
 	fingerprint string
 }
@@ -41,9 +41,9 @@ func newRig(t *testing.T) *rig {
 		t.Cleanup(func() { db.Close() })
 		return db
 	}
-	routes := (&processor{database(processorSchema)}).routes()
-	g.processor = virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { g.way(w, r, routes) }))
-	at, err := url.Parse(g.processor.URL)
+	routes := (&provider{database(providerSchema)}).routes()
+	g.provider = virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { g.way(w, r, routes) }))
+	at, err := url.Parse(g.provider.URL)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -52,18 +52,18 @@ func newRig(t *testing.T) *rig {
 	return g
 }
 
-func arrives(w http.ResponseWriter, r *http.Request, processor http.Handler) {
-	processor.ServeHTTP(w, r)
+func arrives(w http.ResponseWriter, r *http.Request, provider http.Handler) {
+	provider.ServeHTTP(w, r)
 }
 
 func isLost(http.ResponseWriter, *http.Request, http.Handler) { panic(http.ErrAbortHandler) }
 
-func answerIsLost(_ http.ResponseWriter, r *http.Request, processor http.Handler) {
-	processor.ServeHTTP(httptest.NewRecorder(), r)
+func responseIsLost(_ http.ResponseWriter, r *http.Request, provider http.Handler) {
+	provider.ServeHTTP(httptest.NewRecorder(), r)
 	panic(http.ErrAbortHandler)
 }
 
-// reply is an answer and its request.
+// reply is a response and its request.
 type reply struct {
 	t       *testing.T
 	request string
@@ -99,7 +99,7 @@ func (g *rig) send(method, path, operation, fence, body string) *reply {
 
 const visa = `{"amount":4200,"card":"tok_visa"}`
 
-// attempt sends a request as a gateway does under a claim, and asks sends its question about one.
+// attempt sends a request as a gateway does under a claim, and asks sends its outcome check about one.
 func (g *rig) attempt(fence string) *reply { return g.send("POST", "/charges", "op", fence, visa) }
 func (g *rig) asks(fence string) *reply    { return g.send("POST", "/charges/outcome", "op", fence, "") }
 
@@ -111,7 +111,7 @@ func (r *reply) wants(status int, body string) *reply {
 	return r
 }
 
-// wantsOutcome checks the answer to a question, which must repeat the fence.
+// wantsOutcome checks the response to an outcome check, which must repeat the fence.
 func (r *reply) wantsOutcome(outcome, fence, body string) {
 	r.t.Helper()
 	r.wants(http.StatusOK, body)
@@ -120,7 +120,7 @@ func (r *reply) wantsOutcome(outcome, fence, body string) {
 	}
 }
 
-// wantsNotKnown checks that the answer to an attempt makes onced ask for the outcome.
+// wantsNotKnown checks that the response to an attempt makes onced ask for the outcome.
 func (r *reply) wantsNotKnown() {
 	r.t.Helper()
 	r.wants(http.StatusRequestTimeout, "may have been charged")
@@ -129,7 +129,7 @@ func (r *reply) wantsNotKnown() {
 func (r *reply) wantsTooLate() {
 	r.t.Helper()
 	if r.wants(http.StatusServiceUnavailable, "too late"); r.header.Get("Retry-After") == "" {
-		r.t.Errorf("%s: there is no Retry-After, so onced would record the answer", r.request)
+		r.t.Errorf("%s: there is no Retry-After, so onced would record the response", r.request)
 	}
 }
 
@@ -147,7 +147,7 @@ const (
 	never   = `{"charges":[]}`
 )
 
-// wantsCharges checks the processor's charges, and that the service has booked each once.
+// wantsCharges checks the provider's charges, and that the service has booked each once.
 func (g *rig) wantsCharges(list string) {
 	g.t.Helper()
 	g.send("GET", "/charges", "", "", "").wants(http.StatusOK, list)
@@ -161,7 +161,7 @@ func TestWithoutOncedARetryChargesTwice(t *testing.T) {
 	g.send("POST", "/charges", "", "", visa).wants(201, `{"id":"ch_2","amount":4200,"card":"tok_visa"}`)
 }
 
-func TestEveryAttemptAndQuestionGetsTheOneAnswer(t *testing.T) {
+func TestEveryAttemptAndOutcomeCheckGetsTheOneResponse(t *testing.T) {
 	g := newRig(t)
 	g.attempt("5").wants(201, charged)
 	g.asks("5").wantsOutcome("201", "5", charged)
@@ -171,7 +171,7 @@ func TestEveryAttemptAndQuestionGetsTheOneAnswer(t *testing.T) {
 	g.wantsCharges(once)
 }
 
-func TestAnAttemptThatComesAfterItsQuestionIsRefused(t *testing.T) {
+func TestAnAttemptThatComesAfterItsOutcomeCheckIsRefused(t *testing.T) {
 	g := newRig(t)
 	g.asks("5").wantsOutcome("none", "5", "")
 	g.attempt("5").wantsTooLate()
@@ -182,7 +182,7 @@ func TestAnAttemptThatComesAfterItsQuestionIsRefused(t *testing.T) {
 	g.attempt("6").wantsTooLate()
 	g.wantsCharges(never)
 	g.attempt("8").wants(201, charged)
-	g.asks("5").wantsOutcome("201", "5", charged) // a late question about an earlier attempt
+	g.asks("5").wantsOutcome("201", "5", charged) // a late outcome check about an earlier attempt
 	g.wantsCharges(once)
 }
 
@@ -190,12 +190,12 @@ func TestWhatHasBegunIsFinishedByTheNextWhoAsks(t *testing.T) {
 	for name, died := range map[string]func(g *rig){
 		"before it called the processor": func(*rig) {},
 		"while the call was under way":   func(g *rig) { g.way = isLost; g.attempt("5").wantsNotKnown() },
-		"before the answer had come":     func(g *rig) { g.way = answerIsLost; g.attempt("5").wantsNotKnown() },
+		"before the response had come":   func(g *rig) { g.way = responseIsLost; g.attempt("5").wantsNotKnown() },
 	} {
 		t.Run(name, func(t *testing.T) {
 			for name, next := range map[string]func(g *rig){
-				"a question": func(g *rig) { g.asks("5").wantsOutcome("201", "5", charged) },
-				"an attempt": func(g *rig) { g.attempt("6").wants(201, charged) },
+				"an outcome check": func(g *rig) { g.asks("5").wantsOutcome("201", "5", charged) },
+				"an attempt":       func(g *rig) { g.attempt("6").wants(201, charged) },
 			} {
 				t.Run(name, func(t *testing.T) {
 					g := newRig(t)
@@ -212,33 +212,33 @@ func TestWhatHasBegunIsFinishedByTheNextWhoAsks(t *testing.T) {
 	}
 }
 
-// The processor gets the first request only after it has answered the second.
-func TestARequestThatIsStillOnItsWayToTheProcessorChargesNothingMore(t *testing.T) {
+// The provider gets the first request only after it has responded to the second.
+func TestARequestThatIsStillOnItsWayToTheProviderChargesNothingMore(t *testing.T) {
 	g := newRig(t)
-	underWay, answered, arrived := make(chan struct{}), make(chan struct{}), make(chan struct{})
+	underWay, responded, arrived := make(chan struct{}), make(chan struct{}), make(chan struct{})
 	var second atomic.Bool
-	g.way = func(w http.ResponseWriter, r *http.Request, processor http.Handler) {
+	g.way = func(w http.ResponseWriter, r *http.Request, provider http.Handler) {
 		if !second.Swap(true) {
 			defer close(arrived)
 			body, _ := io.ReadAll(r.Body)
 			r = r.Clone(context.WithoutCancel(r.Context()))
 			r.Body = io.NopCloser(strings.NewReader(string(body)))
 			close(underWay)
-			<-answered
+			<-responded
 		}
-		processor.ServeHTTP(w, r)
+		provider.ServeHTTP(w, r)
 	}
 	late := make(chan *reply)
 	go func() { late <- g.attempt("5") }()
 	<-underWay
 	g.asks("5").wantsOutcome("201", "5", charged)
-	close(answered)
+	close(responded)
 	<-arrived
 	(<-late).wants(201, charged)
 	g.wantsCharges(once)
 }
 
-func TestAttemptsAndQuestionsAtOnce(t *testing.T) {
+func TestAttemptsAndOutcomeChecksAtOnce(t *testing.T) {
 	g := newRig(t)
 	var all sync.WaitGroup
 	for range 8 {
@@ -262,7 +262,7 @@ func TestAttemptsAndQuestionsAtOnce(t *testing.T) {
 	}
 }
 
-func TestADeclinedCardIsAnAnswer(t *testing.T) {
+func TestADeclinedCardIsAResponse(t *testing.T) {
 	g := newRig(t)
 	g.send("POST", "/charges", "op", "5", `{"amount":1,"card":"tok_declined"}`).wants(402, "declined")
 	g.asks("5").wantsOutcome("402", "5", "declined")
@@ -281,7 +281,7 @@ func TestTheProviderRepeatsItsFirstResponseAndRefusesOtherParameters(t *testing.
 	charge := func(key, body string) *reply {
 		r, w := httptest.NewRequest("POST", "/charges", strings.NewReader(body)), httptest.NewRecorder()
 		r.Header.Set("Idempotency-Key", key)
-		g.processor.Config.Handler.ServeHTTP(w, r)
+		g.provider.Config.Handler.ServeHTTP(w, r)
 		return &reply{t, key + " " + body, w.Code, w.Header(), w.Body.String()}
 	}
 	for card, status := range map[string]int{"tok_visa": 201, "tok_500": 500, "tok_declined": 402, "tok_unknown": 400} {
@@ -300,7 +300,7 @@ func TestTheProviderRepeatsItsFirstResponseAndRefusesOtherParameters(t *testing.
 	g.send("POST", "/charges", "tok_visa", "6", visa).wantsNotKnown()
 }
 
-func TestACardThatIsChargedAndThenFailsIsBookedByTheQuestion(t *testing.T) {
+func TestACardThatIsChargedAndThenFailsIsBookedByTheOutcomeCheck(t *testing.T) {
 	g := newRig(t)
 	g.send("POST", "/charges", "op", "5", `{"amount":1,"card":"tok_fails"}`).wantsNotKnown()
 	g.send("GET", "/charges", "", "", "").wants(200, `[{"id":"ch_1","amount":1,"card":"tok_fails"}]`)
@@ -366,9 +366,9 @@ func TestA400AtARepeatIsNoRefusal(t *testing.T) {
 	g.asks("5").wantsOutcome("pending", "5", "")
 }
 
-func TestAProcessorThatMayHaveForgottenTheKeyIsNotAsked(t *testing.T) {
+func TestAProviderThatMayHaveForgottenTheKeyIsNotAsked(t *testing.T) {
 	g := newRig(t)
-	g.begins(5, time.Now().Add(-processorKeyLifetime-time.Minute))
+	g.begins(5, time.Now().Add(-providerKeyLifetime-time.Minute))
 	g.asks("5").wantsOutcome("pending", "5", "")
 	g.attempt("6").wantsNotKnown()
 	g.wantsCharges(never)
@@ -389,11 +389,11 @@ func TestWhatIsNoChargeIsRefusedAndChargesNothing(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			(&rig{t: t, server: g.server}).send("POST", "/charges", "op", "5", tc.body).wants(400, tc.want)
-			(&rig{t: t, server: g.processor}).send("POST", "/charges", "", "", tc.body).wants(400, tc.want)
+			(&rig{t: t, server: g.provider}).send("POST", "/charges", "", "", tc.body).wants(400, tc.want)
 		})
 	}
 	g.send("POST", "/charges/outcome", "", "", "").wants(400, "Onced-Operation is missing")
-	(&rig{t: t, server: g.processor}).send("POST", "/charges", "", "", visa).wants(400, "Idempotency-Key is missing")
+	(&rig{t: t, server: g.provider}).send("POST", "/charges", "", "", visa).wants(400, "Idempotency-Key is missing")
 	g.send("DELETE", "/charges", "", "", "").wants(405, "")
 	g.wantsCharges(never)
 }

@@ -16,7 +16,7 @@ import (
 // time are they sure to arrive during a charge. The tests of examples/ledger run the command itself.
 func TestTheServicePassesEveryStepOfSettleCheck(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
-		http.DefaultClient.Transport = virtual.Transport(t) // the service calls the processor with it
+		http.DefaultClient.Transport = virtual.Transport(t) // the service calls the provider with it
 		t.Cleanup(func() { http.DefaultClient.Transport = nil })
 		charges := &url.URL{Scheme: "http", Host: newRig(t).server.Listener.Addr().String(), Path: "/charges"}
 		payWith := func(card string) settlecheck.Request {

@@ -9,7 +9,7 @@ import (
 	"time"
 )
 
-func TestEachMistakeNamesItsSetting(t *testing.T) {
+func TestEachErrorNamesItsSetting(t *testing.T) {
 	for name, r := range map[string]Route{
 		"path":               {Path: "a"},
 		"methods":            {Path: "/", Methods: []string{"POST", "GET"}},
@@ -209,7 +209,7 @@ func TestNamespacesThatAreRefused(t *testing.T) {
 	}
 }
 
-func TestMistakesInTheSettingsAreAllNamed(t *testing.T) {
+func TestErrorsInTheSettingsAreAllNamed(t *testing.T) {
 	var errs []error
 	for _, r := range []Route{
 		{Path: "x"}, {Path: "/{a"}, {Path: "/{a:[}"}, {Path: "/x", Methods: []string{"GET"}},
@@ -217,8 +217,8 @@ func TestMistakesInTheSettingsAreAllNamed(t *testing.T) {
 			Key: "perhaps", OnLapse: "shrug", TTL: 1, Lease: 1, Timeout: -1, MaxRequest: -1, MaxResponse: 1 << 40,
 			KeepHeaders: []string{"a b", "set-cookie"}, KeyHeader: "key header", KeyField: "a..b", Namespace: "header:", NotRecorded: []int{200}},
 	} {
-		for _, mistake := range r.Validate(Defaults) {
-			errs = append(errs, mistake)
+		for _, err := range r.Validate(Defaults) {
+			errs = append(errs, err)
 		}
 	}
 	err := errors.Join(errs...)

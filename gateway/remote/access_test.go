@@ -173,12 +173,12 @@ func TestPlainTextAndTLSAreToldApart(t *testing.T) {
 
 func TestANameStandsForAllItsAddresses(t *testing.T) {
 	t.Parallel()
-	var answer atomic.Pointer[[]string]
+	var response atomic.Pointer[[]string]
 	c := &Cluster{Tasks: holder.NewTasks(), log: testLog(t), cfg: Config{lookup: func(context.Context, string) ([]string, error) {
-		if answer.Load() == nil {
+		if response.Load() == nil {
 			return nil, errors.New("no such host")
 		}
-		return *answer.Load(), nil
+		return *response.Load(), nil
 	}}}
 	var known []string
 	for _, step := range []struct{ now, want []string }{
@@ -187,12 +187,12 @@ func TestANameStandsForAllItsAddresses(t *testing.T) {
 		{[]string{"10.0.0.3", "10.0.0.2", "10.0.0.1"}, []string{"10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:1"}},
 		{nil, []string{"10.0.0.1:1", "10.0.0.2:1", "10.0.0.3:1"}},
 	} {
-		answer.Store(nil)
+		response.Store(nil)
 		if step.now != nil {
-			answer.Store(&step.now)
+			response.Store(&step.now)
 		}
 		if known = c.lookUp("nodes", "1", known); !slices.Equal(known, step.want) {
-			t.Errorf("after the answer %v it has %v, want %v", step.now, known, step.want)
+			t.Errorf("after the response %v it has %v, want %v", step.now, known, step.want)
 		}
 	}
 }
@@ -231,7 +231,7 @@ func TestClusterTimeIsNeverTakenToBeBehind(t *testing.T) {
 			}
 		}
 		hear(300*time.Millisecond, 100*time.Millisecond)
-		wants(300) // as if the answer had taken no time
+		wants(300) // as if the response had taken no time
 		hear(10*time.Millisecond, 10*time.Millisecond)
 		wants(10)
 		hear(time.Second, time.Second)

@@ -147,7 +147,7 @@ func TestAGatewayBesideItsServiceRecordsAnOutcomeAtANodeThatIsNotCutOff(t *testi
 		})
 		for _, want := range []string{"200 run 1, replayed: ", "200 run 1, replayed: true"} {
 			if got := charge("k"); got != want {
-				t.Errorf("the answer is %s, want %s", got, want)
+				t.Errorf("the response is %s, want %s", got, want)
 			}
 		}
 		if rec := s.nodes[1].record("k"); rec.GetState() != fsm.State_COMPLETED {

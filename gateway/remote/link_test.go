@@ -60,8 +60,8 @@ func (l *lines) has(s string) bool {
 	return strings.Contains(l.text.String(), s)
 }
 
-// answered returns how many commands the metrics count with this status.
-func answered(t *testing.T, metrics *prometheus.Registry, status int) float64 {
+// responded returns how many commands the metrics count with this status.
+func responded(t *testing.T, metrics *prometheus.Registry, status int) float64 {
 	t.Helper()
 	families, err := metrics.Gather()
 	if err != nil {
@@ -92,7 +92,7 @@ func TestEachCommandOnALinkIsCheckedAndCounted(t *testing.T) {
 		})
 		c.propose(t, fsm.Kind_COMPLETE, "k", c.begin(t, "k", fsm.Code_GRANTED))
 		c.overLink(t, node, func() { c.begin(t, "k", fsm.Code_REPLAY) })
-		if got := answered(t, metrics, http.StatusOK); got != 3 {
+		if got := responded(t, metrics, http.StatusOK); got != 3 {
 			t.Errorf("of 3 commands %v are counted", got)
 		}
 
@@ -112,7 +112,7 @@ func TestEachCommandOnALinkIsCheckedAndCounted(t *testing.T) {
 		if a, err := l.Do(t.Context(), link.Request{Body: replay}); err != nil || a.Status != http.StatusUnauthorized {
 			t.Errorf("a revoked token gets %d, %v", a.Status, err)
 		}
-		if answered(t, metrics, http.StatusUnauthorized) != 1 || !audit.has(`address=127.0.0.1 method=POST route=/v1/commands target="" status=401`) {
+		if responded(t, metrics, http.StatusUnauthorized) != 1 || !audit.has(`address=127.0.0.1 method=POST route=/v1/commands target="" status=401`) {
 			t.Error("the refusal is not counted, or not in the audit log")
 		}
 
@@ -122,7 +122,7 @@ func TestEachCommandOnALinkIsCheckedAndCounted(t *testing.T) {
 	})
 }
 
-func TestLongCommandsGoPastTheLinkAndLongAnswersOverIt(t *testing.T) {
+func TestLongCommandsGoPastTheLinkAndLongResponsesOverIt(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		nodes := startNodes(t, 1, viaLink, nil)
@@ -188,7 +188,7 @@ func TestNoCommandFailsBehindAProxyThatPassesNoLink(t *testing.T) {
 		"it removes Connection": {upgrade: func(_ http.ResponseWriter, r *http.Request) bool { r.Header.Del("Connection"); return true }},
 		"it refuses":            {upgrade: func(w http.ResponseWriter, _ *http.Request) bool { w.WriteHeader(http.StatusForbidden); return false }},
 		"it disconnects":        {upgrade: func(http.ResponseWriter, *http.Request) bool { panic(http.ErrAbortHandler) }},
-		"it never answers":      {upgrade: func(_ http.ResponseWriter, r *http.Request) bool { <-r.Context().Done(); return false }},
+		"it never responds":     {upgrade: func(_ http.ResponseWriter, r *http.Request) bool { <-r.Context().Done(); return false }},
 		"it drops frames":       {dropFrames: true},
 	} {
 		virtual.Run(t, name, func(t *testing.T) {
@@ -205,7 +205,7 @@ func TestNoCommandFailsBehindAProxyThatPassesNoLink(t *testing.T) {
 	}
 }
 
-// The node answers HTTP requests, but a firewall has forgotten the link.
+// The node responds to HTTP requests, but a firewall has forgotten the link.
 func TestACommandOnALinkThatIsLostInSilenceIsSentAgain(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
@@ -219,7 +219,7 @@ func TestACommandOnALinkThatIsLostInSilenceIsSentAgain(t *testing.T) {
 	})
 }
 
-func TestANodeThatStopsAnswersWhatIsOnItsLinks(t *testing.T) {
+func TestANodeThatStopsRespondsToWhatIsOnItsLinks(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		nodes := startNodes(t, 1, viaLink, nil)

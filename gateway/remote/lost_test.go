@@ -87,11 +87,11 @@ func (l *load) send(key, replayed string) {
 	}
 }
 
-// goOn waits until n more requests were answered.
+// goOn waits until n more requests got a response.
 func (l *load) goOn(n int64) {
 	l.t.Helper()
 	until := l.done.Load() + n
-	eventually.True(l.t, "requests to be answered", func() bool { return l.done.Load() >= until || l.t.Failed() })
+	eventually.True(l.t, "requests to get a response", func() bool { return l.done.Load() >= until || l.t.Failed() })
 }
 
 // awaitRequest returns while a request is in flight. After a sleep, all clients would be between two requests.
@@ -132,7 +132,7 @@ func TestNoRequestFailsWhileEachNodeIsLostInTurn(t *testing.T) {
 	})
 }
 
-// TestWhatWaitsAtASilentNodeGoesOnElsewhere: the node accepts connections, and answers nothing.
+// TestWhatWaitsAtASilentNodeGoesOnElsewhere: the node accepts connections, and never responds.
 func TestWhatWaitsAtASilentNodeGoesOnElsewhere(t *testing.T) {
 	t.Parallel()
 	eachTransport(t, func(t *testing.T, via transport) {
@@ -188,10 +188,10 @@ func TestANodeThatWasQuickIsGivenUpSooner(t *testing.T) {
 		c.begin(t, "k", fsm.Code_GRANTED) // now the node is known
 		nodes[0].put(func(_ http.ResponseWriter, r *http.Request, _ http.Handler) { <-r.Context().Done() })
 		defer nodes[0].put(nil)
-		n := &node{cluster: c, endpoint: endpoint{nodes[0].addr, nodes[0].addr}, pool: (*c.nodes.Load())[0].pool, answerTime: time.Millisecond} // nothing watches it
+		n := &node{cluster: c, endpoint: endpoint{nodes[0].addr, nodes[0].addr}, pool: (*c.nodes.Load())[0].pool, responseTime: time.Millisecond} // nothing watches it
 		startedAt := time.Now()
 		n.checkReady(t.Context())
-		if took := time.Since(startedAt); n.fault.Load() == nil || took != minAnswerTime {
+		if took := time.Since(startedAt); n.fault.Load() == nil || took != minResponseTime {
 			t.Errorf("the check took %v, and found the fault %v", took, n.fault.Load())
 		}
 	})
@@ -263,9 +263,9 @@ func TestNodesOfAnotherClusterAreLeftOut(t *testing.T) {
 	})
 }
 
-// TestLostClaimsLeaveRoomForReplays: without a majority every claim gets 503, and the read by which
+// TestLostClaimsLeaveCapacityForReplays: without a majority every claim gets 503, and the read by which
 // the gateway looks for its grant waits at the node.
-func TestLostClaimsLeaveRoomForReplays(t *testing.T) {
+func TestLostClaimsLeaveCapacityForReplays(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		nodes := startNodes(t, 1, viaRequests, nil)

@@ -160,7 +160,7 @@ func TestALinkToAPartitionedNodeBehindABalancerIsReplaced(t *testing.T) {
 	})
 }
 
-// A check that times out is no fault while the node answers a backlog: the gateway may be the slow one.
+// A check that times out is no fault while the node responds to a backlog: the gateway may be the slow one.
 func TestALateCheckDoesNotTakeANodeFromItsBacklog(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
@@ -174,7 +174,7 @@ func TestALateCheckDoesNotTakeANodeFromItsBacklog(t *testing.T) {
 		time.Sleep(100 * time.Millisecond)
 		nodes[0].put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
 			if r.Method == http.MethodPost || c.Ready() == nil {
-				time.Sleep(maxAnswerTime + time.Second)
+				time.Sleep(maxResponseTime + time.Second)
 			}
 			handler.ServeHTTP(w, r)
 		})

@@ -47,7 +47,7 @@ func TestAKeyIsClaimedCompletedAndReplayed(t *testing.T) {
 			}
 		}
 		if done.Record.Response == nil || done.Record.ExpiresAt == 0 {
-			t.Errorf("the completion is answered with %v", done.Record)
+			t.Errorf("the completion gets %v", done.Record)
 		}
 		c.propose(t, fsm.Kind_RELEASE, "free", c.begin(t, "free", fsm.Code_GRANTED))
 		c.propose(t, fsm.Kind_FAIL, "free", c.begin(t, "free", fsm.Code_GRANTED))
@@ -68,9 +68,9 @@ func TestAReplayDoesNotSetTheClock(t *testing.T) {
 				handler.ServeHTTP(w, r)
 				return
 			}
-			answer, o := httptest.NewRecorder(), new(fsm.Outcome)
-			handler.ServeHTTP(answer, r)
-			if err := o.UnmarshalVT(answer.Body.Bytes()); err != nil {
+			response, o := httptest.NewRecorder(), new(fsm.Outcome)
+			handler.ServeHTTP(response, r)
+			if err := o.UnmarshalVT(response.Body.Bytes()); err != nil {
 				t.Error(err)
 			}
 			o.Time -= time.Hour.Milliseconds()
@@ -78,7 +78,7 @@ func TestAReplayDoesNotSetTheClock(t *testing.T) {
 			if err != nil {
 				t.Error(err)
 			}
-			w.Header().Set(protocol.ClusterHeader, answer.Header().Get(protocol.ClusterHeader))
+			w.Header().Set(protocol.ClusterHeader, response.Header().Get(protocol.ClusterHeader))
 			_, _ = w.Write(body)
 		})
 		before := c.Now()
@@ -117,7 +117,7 @@ func TestAKeyWhoseOutcomeIsUnknownIsListedWithWhereItRan(t *testing.T) {
 	})
 }
 
-// lose runs the next claim, and loses its answer.
+// lose runs the next claim, and loses its response.
 func (m *testNode) lose() {
 	m.put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
 		if r.Method != http.MethodPost {
@@ -130,7 +130,7 @@ func (m *testNode) lose() {
 	})
 }
 
-func TestAGrantWhoseAnswerWasLostIsGivenAgain(t *testing.T) {
+func TestAGrantWhoseResponseWasLostIsGivenAgain(t *testing.T) {
 	t.Parallel()
 	eachTransport(t, func(t *testing.T, via transport) {
 		nodes := startNodes(t, 1, via, nil)
@@ -172,7 +172,7 @@ func TestAClaimThatExpiresOnItsWayIsNobodysOutcome(t *testing.T) {
 	})
 }
 
-// runThen runs the next claim, and calls giveUp instead of answering. The node does not notice that
+// runThen runs the next claim, and calls giveUp instead of responding. The node does not notice that
 // the gateway disconnects.
 func (m *testNode) runThen(giveUp func()) {
 	m.put(func(w http.ResponseWriter, r *http.Request, handler http.Handler) {
@@ -202,7 +202,7 @@ func TestAClaimThatWasGivenUpIsTakenBack(t *testing.T) {
 	})
 }
 
-// TestACommandEndsAtItsDeadline: the node passes every check, but never answers the command.
+// TestACommandEndsAtItsDeadline: the node passes every check, but never responds to the command.
 func TestACommandEndsAtItsDeadline(t *testing.T) {
 	t.Parallel()
 	eachTransport(t, func(t *testing.T, via transport) {
@@ -220,7 +220,7 @@ func TestACommandEndsAtItsDeadline(t *testing.T) {
 	})
 }
 
-// TestAClaimIsTakenBackAfterA503: a node without a majority answers 503, and restarts before it
+// TestAClaimIsTakenBackAfterA503: a node without a majority responds with 503, and restarts before it
 // could release the claim, which is committed after all.
 func TestAClaimIsTakenBackAfterA503(t *testing.T) {
 	t.Parallel()

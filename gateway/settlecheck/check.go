@@ -46,15 +46,15 @@ func (r Request) fingerprint() string { return fmt.Sprintf("%x", sha256.Sum256(r
 
 // check is the state of one Run.
 type check struct {
-	Config                     // Operation is the current one: see nextOperation
-	fingerprint string         // for Onced-Fingerprint: that of the current operation's request
-	marks       bool           // the first outcome check had Onced-Ledger
-	step        string         // the name of the current step of Run, for errors
-	ran         *serviceAnswer // the service's response to the attempt that ran
-	ranAs       string         // the operation of that attempt
-	askTook     time.Duration  // how long an outcome check takes
-	slow        bool           // requests take long enough to ask about them meanwhile
-	toCount     []string       // for each operation, how many charges the user should find
+	Config                       // Operation is the current one: see nextOperation
+	fingerprint string           // for Onced-Fingerprint: that of the current operation's request
+	marks       bool             // the first outcome check had Onced-Ledger
+	step        string           // the name of the current step of Run, for errors
+	ran         *serviceResponse // the service's response to the attempt that ran
+	ranAs       string           // the operation of that attempt
+	askTook     time.Duration    // how long an outcome check takes
+	slow        bool             // requests take long enough to ask about them meanwhile
+	toCount     []string         // for each operation, how many charges the user should find
 }
 
 // Run prints a line for each requirement: the service meets it, or why that was not tried. It fails

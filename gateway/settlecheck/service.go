@@ -21,7 +21,7 @@ import (
 
 // This file sends requests and outcome checks, and reads their responses as a gateway would.
 
-type serviceAnswer struct {
+type serviceResponse struct {
 	status  int
 	header  http.Header
 	body    []byte
@@ -34,14 +34,14 @@ type serviceAnswer struct {
 // errCredential ends the check, since a refused request shows nothing about the rules.
 var errCredential = errors.New("your token is missing, has expired or lacks permission for this path")
 
-// repeatHint says what to do if the question does not reach the tenant of the request.
+// repeatHint says what to do if the outcome check does not reach the tenant of the request.
 const repeatHint = "If the service needs headers of the request, such as Host, X-Forwarded-Proto or a tenant header, pass each with --header and name it in --settle-repeat. Name it in the route's settle-repeat too, unless the payment preset already repeats it"
 
 // nextOperation continues with an operation that the service has not seen: a hash of the last one.
 func (t *check) nextOperation() { t.Operation = fsm.Key{Namespace: t.Operation}.Operation() }
 
 // send sends a request to the service, with the headers that the gateway would set.
-func (t *check) send(ctx context.Context, method string, at *url.URL, what Request, fence int) (*serviceAnswer, error) {
+func (t *check) send(ctx context.Context, method string, at *url.URL, what Request, fence int) (*serviceResponse, error) {
 	r, err := http.NewRequestWithContext(ctx, method, at.String(), bytes.NewReader(what.Body))
 	if err != nil {
 		return nil, fmt.Errorf("make request: %w", err)
@@ -54,10 +54,10 @@ func (t *check) send(ctx context.Context, method string, at *url.URL, what Reque
 	r.Header.Set("Onced-Fingerprint", t.fingerprint)
 	sent := time.Now()
 	res, err := t.Client.Do(r)
-	var answer []byte
+	var response []byte
 	if err == nil {
 		defer res.Body.Close()
-		answer, err = io.ReadAll(io.LimitReader(res.Body, t.MaxBody+1))
+		response, err = io.ReadAll(io.LimitReader(res.Body, t.MaxBody+1))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("%s (%s %s): %w", t.step, method, at.Path, t.Explain(ctx, at.Host, err))
@@ -67,13 +67,13 @@ func (t *check) send(ctx context.Context, method string, at *url.URL, what Reque
 	}
 	outcome := strings.Join(res.Header.Values("Onced-Outcome"), ", ")
 	_, marked := res.Header[protocol.LedgerHeader]
-	return &serviceAnswer{res.StatusCode, res.Header, answer, outcome, marked, time.Now(), time.Since(sent)}, nil
+	return &serviceResponse{res.StatusCode, res.Header, response, outcome, marked, time.Now(), time.Since(sent)}, nil
 }
 
-// ask asks the service what became of the attempt with this fence. The service answers with the
+// ask asks the service what became of the attempt with this fence. The service responds with the
 // header Onced-Outcome: none if nothing was done, the status of its response if it was, or pending
 // if it does not know yet.
-func (t *check) ask(ctx context.Context, fence int) (*serviceAnswer, error) {
+func (t *check) ask(ctx context.Context, fence int) (*serviceResponse, error) {
 	a, err := t.send(ctx, http.MethodPost, t.OutcomeURL, Request{Header: t.OutcomeHeader}, fence)
 	if err != nil {
 		return nil, err
@@ -83,7 +83,7 @@ func (t *check) ask(ctx context.Context, fence int) (*serviceAnswer, error) {
 
 // askUntilKnown repeats the outcome check, as the gateway does, until it reports the outcome of the
 // request, which has failed or was interrupted. A check may fail with a 5xx while it repeats the work.
-func (t *check) askUntilKnown(ctx context.Context, request string) (*serviceAnswer, error) {
+func (t *check) askUntilKnown(ctx context.Context, request string) (*serviceResponse, error) {
 	end := time.Now().Add(t.Wait)
 	for pause := 100 * time.Millisecond; ; pause = min(2*pause, 2*time.Second) {
 		a, err := t.send(ctx, http.MethodPost, t.OutcomeURL, Request{Header: t.OutcomeHeader}, firstFence)
@@ -111,7 +111,7 @@ func (t *check) askUntilKnown(ctx context.Context, request string) (*serviceAnsw
 }
 
 // checkUsable returns an error if the gateway would ignore this response to an outcome check.
-func (t *check) checkUsable(a *serviceAnswer, fence int) error {
+func (t *check) checkUsable(a *serviceResponse, fence int) error {
 	switch exactPath := protocol.SlashRedirect(t.OutcomeURL.Path, a.status, a.header); {
 	case exactPath != "":
 		return fmt.Errorf("the service redirects the outcome check to a path that differs only by a trailing slash: use %s, here and in the route's settle", exactPath)
@@ -129,7 +129,7 @@ func (t *check) checkUsable(a *serviceAnswer, fence int) error {
 }
 
 // run sends the request itself, as an attempt with this fence.
-func (t *check) run(ctx context.Context, what Request, fence int) (*serviceAnswer, error) {
+func (t *check) run(ctx context.Context, what Request, fence int) (*serviceResponse, error) {
 	what.Header = what.Header.Clone()
 	what.Header.Set("Idempotency-Key", "settle-check-"+t.Operation)
 	a, err := t.send(ctx, t.Method, t.RequestURL, what, fence)
@@ -139,8 +139,8 @@ func (t *check) run(ctx context.Context, what Request, fence int) (*serviceAnswe
 	return a, err
 }
 
-// keyIsFree reports whether the key is free after this answer, so that a retry runs.
-func (t *check) keyIsFree(a *serviceAnswer) bool {
+// keyIsFree reports whether the key is free after this response, so that a retry runs.
+func (t *check) keyIsFree(a *serviceResponse) bool {
 	if a.marked { // the route's lists of statuses do not apply
 		return protocol.Decide(protocol.Facts{Settles: true, Status: a.status, Header: a.header}) == protocol.Release
 	}
@@ -149,7 +149,7 @@ func (t *check) keyIsFree(a *serviceAnswer) bool {
 
 // isFinal reports whether a gateway may record an error without an outcome check. It does not if, for
 // example, an error handler has turned the ledger's 408 into a 400.
-func (t *check) isFinal(a *serviceAnswer) bool {
+func (t *check) isFinal(a *serviceResponse) bool {
 	facts := protocol.Facts{Settles: true, Status: a.status, Header: a.header, Probe: protocol.ProbeUnmarked}
 	if t.marks {
 		facts.Probe = protocol.ProbeMarked

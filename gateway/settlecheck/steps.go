@@ -21,7 +21,7 @@ import (
 
 // This file has the steps of Run, in their order.
 
-// The check first asks about fence 2, which it has not sent yet. The service must answer "none".
+// The check first asks about fence 2, which it has not sent yet. The service must respond with "none".
 // Then the check sends fence 2, as if it were delayed: the service must refuse it. Fence 3 must run.
 const (
 	firstFence = 2
@@ -85,8 +85,8 @@ func (t *check) askAboutFinished(ctx context.Context) (string, error) {
 	case got != want:
 		return "", fmt.Errorf("for the completed attempt, the service reported Onced-Outcome %q, and not %q: store the response status together with the work, or the key stays blocked", got, want)
 	case !bytes.Equal(a.body, t.ran.body):
-		request, question := excerpts(t.ran.body, a.body)
-		return "", fmt.Errorf("for the completed attempt, the outcome check returned a different body than the original response. Store the response as bytes and return exactly those, because retries receive them:\n  original response: %s\n  outcome check:     %s", request, question)
+		request, checked := excerpts(t.ran.body, a.body)
+		return "", fmt.Errorf("for the completed attempt, the outcome check returned a different body than the original response. Store the response as bytes and return exactly those, because retries receive them:\n  original response: %s\n  outcome check:     %s", request, checked)
 	case a.header.Get("Content-Type") != t.ran.header.Get("Content-Type"):
 		return "", fmt.Errorf("for the completed attempt, the outcome check returned Content-Type %q, and not %q: return the headers of the original response", a.header.Get("Content-Type"), t.ran.header.Get("Content-Type"))
 	}
@@ -114,14 +114,14 @@ func excerpt(body []byte, at int) string {
 
 // askWhileRunning asks about three requests while the service works on them: after a quarter, a
 // half and three quarters of the usual time. If the service crashed at that moment, the gateway
-// would get the same answer later, and after "none" it lets a retry run. So the service may only
-// answer "none" if it then refuses the request that it works on.
+// would get the same response later, and after "none" it lets a retry run. So the service may only
+// response "none" if it then refuses the request that it works on.
 func (t *check) askWhileRunning(ctx context.Context) (string, error) {
-	const clearlyLater = 100 * time.Millisecond // more than a busy machine delays an answer
+	const clearlyLater = 100 * time.Millisecond // more than a busy machine delays a response
 	askedDuringWork := 0
 	for part := range 3 {
 		t.nextOperation()
-		var ran *serviceAnswer
+		var ran *serviceResponse
 		var failed error
 		sent, ended := time.Now(), make(chan struct{})
 		go func() {
@@ -149,7 +149,7 @@ func (t *check) askWhileRunning(ctx context.Context) (string, error) {
 		} else {
 			t.expect("one")
 		}
-		// Did the question arrive during the work? "pending" proves it. Some services hold the question
+		// Did the outcome check arrive during the work? "pending" proves it. Some services hold the outcome check
 		// until the work ends instead. Then the proof is that the request ended well after it was asked.
 		if a.outcome == "pending" || ran.at.Sub(asked) > t.askTook+clearlyLater {
 			askedDuringWork++
@@ -174,7 +174,7 @@ func (t *check) askAfterHangUp(ctx context.Context) (string, error) {
 	t.expect("at most one")
 	switch _, err := t.run(cut, t.Request, firstFence); {
 	case err == nil:
-		return untried, nil // the answer came before the hang-up
+		return untried, nil // the response came before the hang-up
 	case errors.Is(err, errCredential), cut.Err() == nil: // it failed before the hang-up
 		return "", err
 	}

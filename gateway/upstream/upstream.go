@@ -21,7 +21,7 @@ import (
 	"github.com/onced/onced/internal/httppool"
 )
 
-// healthEvery is how often the health path is requested, and how long an upstream may take to answer.
+// healthEvery is how often the health path is requested, and how long an upstream may take to respond.
 const healthEvery = 2 * time.Second
 
 // Config says how the service is reached.

@@ -332,7 +332,7 @@ func TestABadFileChangesNothingAndAGoodOneIsUsed(t *testing.T) {
 	eventually.True(t, "the failure to be over", func() bool { return failed(t, metrics) == 0 })
 }
 
-func TestMistakesAreNamedWithTheirRemedy(t *testing.T) {
+func TestErrorsAreNamedWithTheirRemedy(t *testing.T) {
 	dir := t.TempDir()
 	path := filepath.Join(dir, "onced.pem")
 	wants := func(err error, words ...string) {

@@ -15,7 +15,7 @@ import (
 )
 
 // ErrPlain is what Handshake returns for plain text on a port that only takes TLS. The caller can
-// still write an answer, which is sent in plain text.
+// still write a response, which is sent in plain text.
 var ErrPlain = errors.New("the connection is in plain text, and this port speaks TLS")
 
 // Conn is a connection over TLS or, while a running cluster changes to TLS, in plain text. An

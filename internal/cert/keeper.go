@@ -143,8 +143,8 @@ func (k *Keeper) load(w *watchedFile) error {
 // the new one fails now, and not when the node restarts. New TLS settings have new keys for session tickets.
 func (k *Keeper) endSessions() { k.clients.Store(k.clientTLS()) }
 
-// reload calls load while the node runs. A file with a mistake changes nothing, and the
-// mistake is logged once.
+// reload calls load while the node runs. A file with an error changes nothing, and the
+// error is logged once.
 func (k *Keeper) reload(w *watchedFile) {
 	before, fault, failed := w.content, "", 0.0
 	if err := k.load(w); err != nil {

@@ -19,7 +19,7 @@ import (
 //	   0 ms  a dial asks for db.example, and the name server is silent
 //	 250 ms  the dial uses the last address; the look-up goes on in the background
 //	 300 ms  another dial uses the last address at once, as that look-up is already late
-//	5000 ms  the answer comes, and replaces the last address
+//	5000 ms  the response comes, and replaces the last address
 //
 // The dial waits only 10 ms if the last address was found in the last 15 s, or if the last look-up
 // failed. A name that was never found has no last address: its callers wait for the look-up.
@@ -31,7 +31,7 @@ type Cache struct {
 	// Lookup returns the addresses of a name. Default: the system's resolver.
 	Lookup func(ctx context.Context, host string) ([]string, error)
 	// Unproven is for connections that do not authenticate the server. A stale address may then lead
-	// to a stranger. So a prompt answer "no such host" drops the addresses at once.
+	// to a stranger. So a prompt response "no such host" drops the addresses at once.
 	Unproven bool
 	// Patient gives every look-up the whole Wait, never only 10 ms. A "no such host" that takes 30 ms
 	// then stops the dial, but a silent name server costs 250 ms for each look-up.
@@ -59,10 +59,10 @@ const (
 	refreshAfter = 5 * time.Second
 	// lookupTimeout bounds a look-up, which no caller can cancel.
 	lookupTimeout = 15 * time.Second
-	// keepMissing is how long addresses are kept after the answer "no such host". They are not
-	// dropped at once, because with search domains a lost packet can cause that answer too.
+	// keepMissing is how long addresses are kept after the response "no such host". They are not
+	// dropped at once, because with search domains a lost packet can cause that response too.
 	keepMissing = time.Minute
-	// An answer is prompt if it comes within promptWithin. A lost packet delays it at least that long.
+	// A response is prompt if it comes within promptWithin. A lost packet delays it at least that long.
 	promptWithin = time.Second
 	// nextAddrAfter is how long a dial waits for one address before it also tries the next.
 	nextAddrAfter = 250 * time.Millisecond
@@ -142,7 +142,7 @@ func (c *Cache) lookUp(host string, n *name) {
 		n.addrs, n.foundAt, n.missingSince = addrs, time.Now(), time.Time{}
 	case !isDNS || !dns.IsNotFound: // the name server failed: keep the addresses
 		n.missingSince = time.Time{}
-	case c.Unproven && time.Since(n.startedAt) < promptWithin: // here and below, the answer is "no such host"
+	case c.Unproven && time.Since(n.startedAt) < promptWithin: // here and below, the response is "no such host"
 		n.addrs = nil
 	case n.missingSince.IsZero():
 		n.missingSince = time.Now()
@@ -176,7 +176,7 @@ func (c *Cache) Dialer(dial DialFunc) DialFunc {
 	return func(ctx context.Context, network, addr string) (net.Conn, error) {
 		host, port, err := net.SplitHostPort(addr)
 		if err != nil {
-			return dial(ctx, network, addr) // it reports the mistake
+			return dial(ctx, network, addr) // it reports the error
 		}
 		addrs, err := c.LookupHost(ctx, host)
 		if err != nil {

@@ -14,40 +14,40 @@ import (
 
 func TestTheLastAddressIsUsedWhileTheNameServerFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		type answer struct {
+		type response struct {
 			after time.Duration
 			addr  string
 			err   error
 		}
 		missing, broken := &net.DNSError{IsNotFound: true}, &net.DNSError{IsTemporary: true}
-		answers := make(chan answer, 1)
+		responses := make(chan response, 1)
 		c := Cache{Lookup: func(context.Context, string) ([]string, error) {
-			a := <-answers
+			a := <-responses
 			time.Sleep(a.after)
 			return strings.Fields(a.addr), a.err
 		}}
 		for _, step := range []struct {
 			name   string
 			pause  time.Duration
-			server *answer // nil: it must not be asked
-			want   string  // "": an error
+			server *response // nil: it must not be asked
+			want   string    // "": an error
 			took   time.Duration
 		}{
-			{"never found", 0, &answer{err: broken}, "", 0},
-			{"the first answer is awaited", 0, &answer{after: time.Second, addr: "10.0.0.1"}, "10.0.0.1", time.Second},
-			{"it has moved", 0, &answer{addr: "10.0.0.2"}, "10.0.0.2", 0},
-			{"a slow answer for a fresh address", 0, &answer{after: time.Second, addr: "10.0.0.2"}, "10.0.0.2", freshWait},
-			{"an error", time.Hour, &answer{err: broken}, "10.0.0.2", 0},
-			{"a slow answer after an error", 0, &answer{after: time.Second, addr: "10.0.0.2"}, "10.0.0.2", freshWait},
-			{"a slow answer", time.Hour, &answer{after: 5 * time.Second, addr: "10.0.0.3"}, "10.0.0.2", defaultWait},
+			{"never found", 0, &response{err: broken}, "", 0},
+			{"the first response is awaited", 0, &response{after: time.Second, addr: "10.0.0.1"}, "10.0.0.1", time.Second},
+			{"it has moved", 0, &response{addr: "10.0.0.2"}, "10.0.0.2", 0},
+			{"a slow response for a fresh address", 0, &response{after: time.Second, addr: "10.0.0.2"}, "10.0.0.2", freshWait},
+			{"an error", time.Hour, &response{err: broken}, "10.0.0.2", 0},
+			{"a slow response after an error", 0, &response{after: time.Second, addr: "10.0.0.2"}, "10.0.0.2", freshWait},
+			{"a slow response", time.Hour, &response{after: 5 * time.Second, addr: "10.0.0.3"}, "10.0.0.2", defaultWait},
 			{"the look-up is already late", 0, nil, "10.0.0.2", 0},
-			{"the slow answer was kept", 5 * time.Second, &answer{err: missing}, "10.0.0.3", 0},
-			{"missing for a while", keepMissing / 2, &answer{err: missing}, "10.0.0.3", 0},
-			{"missing permanently", keepMissing / 2, &answer{err: missing}, "", 0},
+			{"the slow response was kept", 5 * time.Second, &response{err: missing}, "10.0.0.3", 0},
+			{"missing for a while", keepMissing / 2, &response{err: missing}, "10.0.0.3", 0},
+			{"missing permanently", keepMissing / 2, &response{err: missing}, "", 0},
 		} {
 			time.Sleep(step.pause)
 			if step.server != nil {
-				answers <- *step.server
+				responses <- *step.server
 			}
 			startedAt := time.Now()
 			addrs, err := c.LookupHost(t.Context(), "db.example")
@@ -121,7 +121,7 @@ func TestAnUnprovenAddressEndsWithItsName(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := Cache{Unproven: true, Lookup: func(context.Context, string) ([]string, error) { return []string{"10.0.0.1"}, nil }}
 		_, _ = c.LookupHost(t.Context(), "db.example")
-		for _, after := range []time.Duration{5 * time.Second, 0} { // first with a lost answer
+		for _, after := range []time.Duration{5 * time.Second, 0} { // first with a lost response
 			c.Lookup = func(context.Context, string) ([]string, error) {
 				time.Sleep(after)
 				return nil, &net.DNSError{IsNotFound: true}

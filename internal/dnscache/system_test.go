@@ -12,8 +12,8 @@ import (
 	"golang.org/x/net/dns/dnsmessage"
 )
 
-// answerOnce is a name server for one question over a stream.
-func answerOnce(conn net.Conn, code func(dnsmessage.Type) dnsmessage.RCode) {
+// respondOnce is a name server for one question over a stream.
+func respondOnce(conn net.Conn, code func(dnsmessage.Type) dnsmessage.RCode) {
 	defer conn.Close()
 	var size uint16
 	_ = binary.Read(conn, binary.BigEndian, &size)
@@ -23,8 +23,8 @@ func answerOnce(conn net.Conn, code func(dnsmessage.Type) dnsmessage.RCode) {
 		return
 	}
 	m.Response, m.RecursionAvailable, m.RCode = true, true, code(m.Questions[0].Type)
-	answer, _ := m.Pack()
-	_, _ = conn.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(answer))), answer...))
+	response, _ := m.Pack()
+	_, _ = conn.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(response))), response...))
 }
 
 // A test cannot set search domains. But Go also reports only one error of its questions for IPv4 and
@@ -34,7 +34,7 @@ func TestAFailedNameServerIsNotTakenForAMissingName(t *testing.T) {
 	for second, missing := range map[dnsmessage.RCode]bool{dnsmessage.RCodeServerFailure: false, dnsmessage.RCodeNameError: true} {
 		net.DefaultResolver = &net.Resolver{PreferGo: true, Dial: func(context.Context, string, string) (net.Conn, error) {
 			near, far := net.Pipe()
-			go answerOnce(far, func(asked dnsmessage.Type) dnsmessage.RCode {
+			go respondOnce(far, func(asked dnsmessage.Type) dnsmessage.RCode {
 				if asked == dnsmessage.TypeA {
 					return dnsmessage.RCodeNameError
 				}

@@ -5,15 +5,15 @@
 // A request goes through these steps. The numbers are those of a lease of 15 s.
 //
 //  1. Engine.Claim claims the key. If another attempt holds it, Claim waits for as long as the client
-//     allowed. If the request has already run, Claim returns the recorded answer. If an earlier
+//     allowed. If the request has already run, Claim returns the recorded response. If an earlier
 //     attempt left its outcome unknown, Claim asks the service what became of it, and then claims
 //     the key again.
 //  2. The claim lasts for a lease. Hold renews that every 5 s while the work runs.
-//  3. Commit records the answer, releases the key, or records that the outcome is unknown. Only
-//     then the client gets its answer.
+//  3. Commit records the response, releases the key, or records that the outcome is unknown. Only
+//     then the client gets its response.
 //  4. If the cluster has no majority at that moment, the client learns that the outcome is unknown,
 //     and that it should retry. Commit goes on trying for 5 minutes. If it succeeds, retries get
-//     the answer.
+//     the response.
 package holder
 
 import (
@@ -36,7 +36,7 @@ const (
 // Keys is access to the cluster for one request. It knows the key, the caller and the fingerprint.
 type Keys interface {
 	// Claim claims the key. It waits up to wait for another attempt. It returns the recorded
-	// answer, or nil if the claim was granted. After an error there is no claim, or it is being
+	// response, or nil if the claim was granted. After an error there is no claim, or it is being
 	// released in the background.
 	Claim(ctx context.Context, wait time.Duration) (*protocol.Response, error)
 	// UnknownAttempt returns the attempt that left the outcome unknown, and whether the service can
@@ -77,15 +77,15 @@ func New(tasks *Tasks, uncertain func(error) bool) *Engine {
 	return &Engine{Tasks: tasks, Uncertain: uncertain, Cause: context.Cause, slots: make(chan struct{}, checksAtOnce), checks: map[any]*check{}}
 }
 
-// Claim claims a key. It returns the recorded answer, or nil if the claim was granted. If another
+// Claim claims a key. It returns the recorded response, or nil if the claim was granted. If another
 // attempt holds the key, Claim waits for it for up to wait. If an attempt has left its outcome
 // unknown, Claim waits for up to settleWait for the service to say what became of it.
 func (e *Engine) Claim(ctx context.Context, k Keys, wait, settleWait time.Duration) (*protocol.Response, error) {
 	startedAt := time.Now()
 	for first := true; ; first = false {
-		answer, err := k.Claim(ctx, max(0, wait-time.Since(startedAt)))
+		response, err := k.Claim(ctx, max(0, wait-time.Since(startedAt)))
 		if !errors.Is(err, protocol.OutcomeUnknown) {
-			return answer, err
+			return response, err
 		}
 		attempt, ok := k.UnknownAttempt(ctx)
 		if !ok {

@@ -70,15 +70,15 @@ func TestAnOutcomeThatCannotBeCommittedAfterCloseFailsAtOnce(t *testing.T) {
 // While the cluster was away, a later attempt or an operator has settled the key.
 func TestAnOutcomeThatIsSettledMeanwhileIsNoFailure(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		answers := []error{errAway, errAway, errGone}
+		responses := []error{errAway, errAway, errGone}
 		_, err := Commit(t.Context(), newEngine(t), func(context.Context) (int, error) {
-			err := answers[0]
-			answers = answers[1:]
+			err := responses[0]
+			responses = responses[1:]
 			return 0, err
 		}, func(err error) { t.Errorf("it failed: %v", err) })
 		synctest.Sleep(10 * time.Minute)
-		if !errors.Is(err, errAway) || len(answers) > 0 {
-			t.Errorf("%v, and %d answers were not asked for", err, len(answers))
+		if !errors.Is(err, errAway) || len(responses) > 0 {
+			t.Errorf("%v, and %d responses were not asked for", err, len(responses))
 		}
 	})
 }
@@ -150,16 +150,16 @@ func TestManyWhoWaitShareACheck(t *testing.T) {
 			}
 			return charged, nil
 		}}
-		answers := make(chan *protocol.Response, 30)
-		for range cap(answers) {
+		responses := make(chan *protocol.Response, 30)
+		for range cap(responses) {
 			go func() {
-				answer, _ := e.Await(t.Context(), lost, began.Add(10*time.Second))
-				answers <- answer
+				response, _ := e.Await(t.Context(), lost, began.Add(10*time.Second))
+				responses <- response
 			}()
 		}
-		for range cap(answers) {
-			if answer := <-answers; answer != charged {
-				t.Fatalf("the answer is %+v", answer)
+		for range cap(responses) {
+			if response := <-responses; response != charged {
+				t.Fatalf("the response is %+v", response)
 			}
 		}
 		if took := time.Since(began); asked > 10 || took > 6*time.Second || e.Inquiries() != 0 {
@@ -233,9 +233,9 @@ func TestAKeyIsClaimedAgainOnceItsOutcomeIsKnown(t *testing.T) {
 	for after, known := range map[time.Duration]bool{0: true, 3 * time.Second: true, time.Minute: false} {
 		synctest.Test(t, func(t *testing.T) {
 			began := time.Now()
-			answer, err := newEngine(t).Claim(t.Context(), &request{settledAt: began.Add(after)}, 0, 10*time.Second)
-			if known && (err != nil || answer.Status != 201) || !known && (!errors.Is(err, protocol.OutcomeUnknown) || !errors.Is(err, errAway)) {
-				t.Errorf("after %v the answer is %+v, %v", after, answer, err)
+			response, err := newEngine(t).Claim(t.Context(), &request{settledAt: began.Add(after)}, 0, 10*time.Second)
+			if known && (err != nil || response.Status != 201) || !known && (!errors.Is(err, protocol.OutcomeUnknown) || !errors.Is(err, errAway)) {
+				t.Errorf("after %v the response is %+v, %v", after, response, err)
 			}
 			if took := time.Since(began); took > 10*time.Second {
 				t.Errorf("it took %v", took)

@@ -5,12 +5,12 @@ import (
 	"time"
 )
 
-// Outage is an exponential backoff for a server that gave no answer. During a pause, callers skip
+// Outage is an exponential backoff for a server that gave no response. During a pause, callers skip
 // the server or ask it last. If it fails again after a pause, the next one is twice as long, up to
-// a limit: 2 s, 4 s, 8 s, 16 s, 16 s. An answer ends the outage.
+// a limit: 2 s, 4 s, 8 s, 16 s, 16 s. A response ends the outage.
 type Outage struct {
-	Until atomic.Int64 // the end of the pause, in Unix nanoseconds; 0 after an answer
-	pause atomic.Int64 // the length of the last pause, in nanoseconds; 0 after an answer
+	Until atomic.Int64 // the end of the pause, in Unix nanoseconds; 0 after a response
+	pause atomic.Int64 // the length of the last pause, in nanoseconds; 0 after a response
 }
 
 // Fail begins a pause. It changes nothing during a pause, as the request that failed may have been
@@ -29,7 +29,7 @@ func (o *Outage) Reset(now time.Time, pause time.Duration) {
 	o.Until.Store(now.Add(pause).UnixNano())
 }
 
-// End ends the outage. Call it after an answer.
+// End ends the outage. Call it after a response.
 func (o *Outage) End() {
 	o.pause.Store(0)
 	o.Until.Store(0)

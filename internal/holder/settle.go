@@ -11,7 +11,7 @@ import (
 
 // If it is unknown whether an attempt has run, for example after a timeout of the service, its key
 // is blocked. The engine then asks the service what became of the attempt, until the service knows.
-// Recording its answer settles the key. Retries of the request wait for that. Watch asks about the
+// Recording its response settles the key. Retries of the request wait for that. Watch asks about the
 // keys that nobody retries.
 const (
 	// checksAtOnce is how many checks may be in flight, each about another key. watchAtOnce
@@ -38,7 +38,7 @@ type UnknownAttempt struct {
 	// JustChecked makes Watch skip the attempt in this round: some process has checked it a moment ago.
 	JustChecked bool
 	// Ask asks the service once, and records what it says. The error says why the outcome is still
-	// unknown. The answer is what the client should have got, if the service knows that.
+	// unknown. The response is what the client should have got, if the service knows that.
 	Ask func(context.Context) (*protocol.Response, error)
 }
 
@@ -48,10 +48,10 @@ type check struct {
 	fence     uint64    // of the attempt
 	startedAt time.Time // of the first check in the series
 
-	answered   chan struct{} // closed once the fields below are set
-	answeredAt time.Time
-	answer     *protocol.Response
-	err        error
+	responded   chan struct{} // closed once the fields below are set
+	respondedAt time.Time
+	response    *protocol.Response
+	err         error
 }
 
 // ask returns the check in flight about the attempt, or starts a new one, which is sent after
@@ -63,14 +63,14 @@ func (e *Engine) ask(a UnknownAttempt, clientWaits bool) *check {
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
-	c, pause := &check{fence: a.Fence, startedAt: time.Now(), answered: make(chan struct{})}, time.Duration(0)
+	c, pause := &check{fence: a.Fence, startedAt: time.Now(), responded: make(chan struct{})}, time.Duration(0)
 	if last := e.checks[a.Key]; last != nil && (a.Fence == 0 || a.Fence == last.fence) {
 		select {
-		case <-last.answered:
+		case <-last.responded:
 		default:
 			return last // it is still in flight
 		}
-		pause = time.Until(last.answeredAt.Add(min(max(last.answeredAt.Sub(last.startedAt), shortestPause), longest)))
+		pause = time.Until(last.respondedAt.Add(min(max(last.respondedAt.Sub(last.startedAt), shortestPause), longest)))
 		switch {
 		case a.Urgent && !clientWaits:
 			pause = 0
@@ -92,12 +92,12 @@ func (e *Engine) askLater(a UnknownAttempt, c *check, pause time.Duration) {
 	Sleep(ctx, pause)
 	select {
 	case e.slots <- struct{}{}:
-		c.answer, c.err = a.Ask(ctx)
+		c.response, c.err = a.Ask(ctx)
 		<-e.slots
 	case <-ctx.Done():
 		c.err = context.Cause(ctx)
 	}
-	c.answeredAt = time.Now()
+	c.respondedAt = time.Now()
 	forget := func() {
 		e.mu.Lock()
 		defer e.mu.Unlock()
@@ -111,10 +111,10 @@ func (e *Engine) askLater(a UnknownAttempt, c *check, pause time.Duration) {
 		// Forget the series unless another check follows in time.
 		time.AfterFunc(2*longestPause, forget)
 	}
-	close(c.answered)
+	close(c.responded)
 }
 
-// Await asks the service about an attempt until the outcome is known, and returns the answer, if
+// Await asks the service about an attempt until the outcome is known, and returns the response, if
 // there is one. It gives up at the deadline, or when ctx ends. Then the error says why the outcome
 // is still unknown.
 func (e *Engine) Await(ctx context.Context, a UnknownAttempt, deadline time.Time) (*protocol.Response, error) {
@@ -126,9 +126,9 @@ func (e *Engine) Await(ctx context.Context, a UnknownAttempt, deadline time.Time
 	for {
 		c := e.ask(a, true)
 		select {
-		case <-c.answered:
+		case <-c.responded:
 			if unsettled = c.err; unsettled == nil {
-				return c.answer, nil
+				return c.response, nil
 			}
 		case <-time.After(wait):
 			return nil, cmp.Or(unsettled, context.DeadlineExceeded)
@@ -155,13 +155,13 @@ func (e *Engine) Watch(ctx context.Context, list func(ctx context.Context, visit
 	}
 }
 
-// Sweep asks once about each attempt whose pause is over, and waits for the answers.
+// Sweep asks once about each attempt whose pause is over, and waits for the responses.
 func (e *Engine) Sweep(ctx context.Context, list func(ctx context.Context, visit func(UnknownAttempt) bool)) {
 	var asked []*check
 	await := func(most int) { // until at most this many checks are in flight
 		for ; len(asked) > most; asked = asked[1:] {
 			select {
-			case <-asked[0].answered:
+			case <-asked[0].responded:
 			case <-ctx.Done():
 			}
 		}

@@ -5,16 +5,16 @@
 // request that is on its way at that moment is lost. Its outcome is unknown, as a server that crashes
 // while it works on the request looks the same to us. Three rules make such losses rare:
 //
-//   - After an answer, a connection gets no request for 20 ms: it rests. Servers often close a
-//     connection right after an answer, and then we see that before the next request. Of 2,400
-//     requests to a service that closed each connection after two answers, 140 were lost without
+//   - After a response, a connection gets no request for 20 ms: it rests. Servers often close a
+//     connection right after a response, and then we see that before the next request. Of 2,400
+//     requests to a service that closed each connection after two responses, 140 were lost without
 //     this pause, and 3 with it.
 //   - We check that the connection has not ended just before we write.
 //   - We count the bytes that are written. If a request fails before the first one, it is sent
 //     again on another connection.
 //
 // A server with one worker may serve one connection until it closes, while the others wait. Two rules
-// free that worker. If a request on a new connection has no answer after 50 ms, an idle connection is
+// free that worker. If a request on a new connection has no response after 50 ms, an idle connection is
 // closed. And a connection that is always busy is closed between two requests once it is 10 s old.
 // If no connection is idle after the 50 ms, and no other request comes, IdleTimeout frees the worker.
 package httppool
@@ -150,7 +150,7 @@ func IsSafe(method string) bool {
 	return slices.Contains([]string{http.MethodGet, http.MethodHead, http.MethodOptions, http.MethodTrace}, method)
 }
 
-// connect returns a new connection that is reserved for one request. After each answer it rests,
+// connect returns a new connection that is reserved for one request. After each response it rests,
 // and then goes into p.idle.
 func (p *Pool) connect(ctx context.Context, to *url.URL, maxConnecting int64) (*connection, error) {
 	defer p.connecting.Add(-1)
@@ -316,11 +316,11 @@ var errIdleEnded = errors.New("the server has closed the idle connection")
 // Write implements net.Conn. It counts bytes before it sends them, so what was not counted was
 // certainly not sent.
 //
-// A server may answer before it has read the whole body, and close the connection. If a write fails
-// then, net/http (go1.27, persistConn.roundTrip) drops the answer. So Write reports no error: Read
-// returns the answer, or an error.
+// A server may respond before it has read the whole body, and close the connection. If a write fails
+// then, net/http (go1.27, persistConn.roundTrip) drops the response. So Write reports no error: Read
+// returns the response, or an error.
 func (c *connection) Write(b []byte) (int, error) {
-	if c.reused.Load() && isReadable(c.Conn) { // no answer is due, so the server has closed it
+	if c.reused.Load() && isReadable(c.Conn) { // no response is due, so the server has closed it
 		return 0, errIdleEnded // reused stays set, so the close_notify of TLS is not counted either
 	}
 	c.reused.Store(false)
@@ -332,12 +332,12 @@ func (c *connection) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// ErrCutOff means that an answer may be incomplete (RFC 9112, section 9.8).
+// ErrCutOff means that a response may be incomplete (RFC 9112, section 9.8).
 var ErrCutOff = errors.New("the connection ended without close_notify: some of the answer may be missing")
 
 // Read turns an EOF under TLS into ErrCutOff. A server ends TLS with the message close_notify, and
 // crypto/tls reads nothing after it. So an EOF here means that the connection was cut. crypto/tls
-// (go1.27) would pass io.EOF on, and half an answer without Content-Length would look whole.
+// (go1.27) would pass io.EOF on, and half a response without Content-Length would look whole.
 func (c *connection) Read(b []byte) (int, error) {
 	n, err := c.Conn.Read(b)
 	if errors.Is(err, io.EOF) && c.secure.Load() {

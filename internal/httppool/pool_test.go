@@ -33,7 +33,7 @@ func TestAnUploadEndsWithItsConnection(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, err := New(time.Minute).Send(r); err == nil {
-		t.Error("the request was answered")
+		t.Error("the request got a response")
 	}
 }
 
@@ -88,11 +88,11 @@ func overPipes(t *testing.T) (*Pool, pipes) {
 	return p, l
 }
 
-// TestASlowAnswerEndsOneIdleConnection: there are two when it has taken 50 ms.
-func TestASlowAnswerEndsOneIdleConnection(t *testing.T) {
+// TestASlowResponseEndsOneIdleConnection: there are two when it has taken 50 ms.
+func TestASlowResponseEndsOneIdleConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, l := overPipes(t)
-		var come, answered sync.WaitGroup
+		var come, responded sync.WaitGroup
 		come.Add(3)
 		server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 			come.Done()
@@ -105,9 +105,9 @@ func TestASlowAnswerEndsOneIdleConnection(t *testing.T) {
 		go func() { _ = server.Serve(l) }()
 		defer server.Close()
 		for _, path := range []string{"/", "/", "/slow"} {
-			answered.Go(func() { p.post(t, "http://shop:80"+path) })
+			responded.Go(func() { p.post(t, "http://shop:80"+path) })
 		}
-		answered.Wait()
+		responded.Wait()
 		time.Sleep(2 * p.RestFor)
 		if p.Idle() != 2 {
 			t.Errorf("of 3 connections, %d are left", p.Idle())
@@ -183,20 +183,20 @@ func TestAServerWithOneWorkerStarvesNobody(t *testing.T) {
 		var first sync.WaitGroup
 		first.Go(func() { send("/slow") })
 		synctest.Wait()
-		answered := make(chan struct{})
-		go func() { send("/"); close(answered) }()
+		responded := make(chan struct{})
+		go func() { send("/"); close(responded) }()
 		time.Sleep(2 * p.CloseIdleAfter)
 		close(slow)
 		first.Wait()
 		for time.Since(began) < 2*p.Lifetime {
 			select {
-			case <-answered:
+			case <-responded:
 				return
 			case <-time.After(2 * p.RestFor):
 				send("/")
 			}
 		}
 		t.Errorf("a request was still waiting after %v", time.Since(began))
-		<-answered
+		<-responded
 	})
 }

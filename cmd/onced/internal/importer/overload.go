@@ -12,7 +12,7 @@ import (
 const longestOverload = 15 * time.Minute
 
 // storePatiently is store, but outlasts an overload, which the import itself may cause. The library gives up
-// within --timeout. But nodes that refuse new keys for 2 s or more are working, and will have room later.
+// within --timeout. But nodes that refuse new keys for 2 s or more are working, and will have capacity later.
 // The wait ends with running.
 func (c *Cluster) storePatiently(ctx, running context.Context, r record, o *Outcome) error {
 	for began := time.Now(); ; {

@@ -1,4 +1,4 @@
-// Package configcheck reports mistakes in the settings of nodes and gateways.
+// Package configcheck reports errors in the configuration of nodes and gateways.
 package configcheck
 
 import (
@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// Error is one mistake in the settings, such as --http-cert without --http-key.
+// Error is one configuration error, such as --http-cert without --http-key.
 type Error struct {
 	err error // names the setting, and says how to mend it
 	// Names are the settings that it is about, such as http-cert and http-key.
@@ -37,7 +37,7 @@ func (m *Error) Error() string {
 // Errors is everything that is wrong with some settings.
 type Errors []*Error
 
-// Add adds a mistake if bad is true. names are separated by spaces. It returns the mistake, so that
+// Add adds an error if bad is true. names are separated by spaces. It returns the error, so that
 // the caller can set more of its fields. If bad is false, the result is in no list.
 func (all *Errors) Add(bad bool, names, format string, args ...any) *Error {
 	m := new(Error)
@@ -48,25 +48,25 @@ func (all *Errors) Add(bad bool, names, format string, args ...any) *Error {
 	return m
 }
 
-// Warn adds a mistake that is Tolerated, if bad is true.
+// Warn adds an error that is Tolerated, if bad is true.
 func (all *Errors) Warn(bad bool, names, format string, args ...any) {
 	all.Add(bad, names, format, args...).Tolerated = true
 }
 
-// Advise adds a mistake that is only Advice, if bad is true. It returns the mistake, as Add does.
+// Advise adds an error that is only Advice, if bad is true. It returns the error, as Add does.
 func (all *Errors) Advise(bad bool, names, format string, args ...any) *Error {
 	m := all.Add(bad, names, format, args...)
 	m.Tolerated, m.Advice = true, true
 	return m
 }
 
-// Fails reports whether `onced config check` fails for the mistake.
+// Fails reports whether `onced config check` fails for the error.
 func (m *Error) Fails() bool { return !m.Hint && !m.Advice }
 
-// Check adds err as a mistake in the setting with this name, unless err is nil.
+// Check adds err as an error in the setting with this name, unless err is nil.
 func (all *Errors) Check(name string, err error) { all.Add(err != nil, name, "%w", err) }
 
-// Err returns all mistakes as one error, or nil.
+// Err returns all errors as one error, or nil.
 func (all Errors) Err() error {
 	errs := make([]error, len(all))
 	for i, m := range all {

@@ -16,25 +16,25 @@ import (
 	"github.com/onced/onced/internal/protocol"
 )
 
-// This file checks the values of the flags in settings_flags.go. Add(isWrong, names, message) notes a mistake
-// if isWrong is true. names are the flags concerned, separated by spaces. A mistake prevents the start.
+// This file checks the values of the flags in settings_flags.go. Add(isWrong, names, message) notes an error
+// if isWrong is true. names are the flags concerned, separated by spaces. An error prevents the start.
 // A Tolerated one only warns: no result can be wrong, or the value may be meant.
 
 const maxDrainDelay = 15 * time.Second
 
-// mistakes returns everything that is wrong with the settings, beginning with errors of parsing (c.wrong).
-func (c *serveCmd) mistakes() configcheck.Errors {
-	if m := c.passwordMistakes(); len(m) > 0 {
+// configErrors returns everything that is wrong with the settings, beginning with errors of parsing (c.wrong).
+func (c *serveCmd) configErrors() configcheck.Errors {
+	if m := c.passwordErrors(); len(m) > 0 {
 		return slices.Concat(c.wrong, m)
 	}
-	m := slices.Concat(c.wrong, c.sharedMistakes(), c.tlsMistakes(), c.clusterConfig(nil, nil, nil).ConfigErrors())
+	m := slices.Concat(c.wrong, c.sharedErrors(), c.tlsErrors(), c.clusterConfig(nil, nil, nil).ConfigErrors())
 	m.Add(c.Lease < 100*time.Millisecond || c.Lease > time.Hour, "lease", "--lease %v: use 100ms to 1h", c.Lease)
 	m.Add(c.MaxBody < 1<<10 || c.MaxBody > console.MaxBody, "max-body", "--max-body %d: use 1KiB to 16MiB", c.MaxBody)
 	m.Add(c.MaxStore != 0 && c.MaxStore < 64<<20, "max-store", "--max-store %d: use 0 for no limit, or at least 64MiB", c.MaxStore)
 	m.Add(c.SnapshotEntries < 1 || c.SnapshotEntries > 1<<20, "snapshot-entries", "--snapshot-entries %d: use 1 to 1048576", c.SnapshotEntries)
 	m.Add(c.TrailingLogs < 1 || c.TrailingLogs > 1<<20, "trailing-entries", "--trailing-entries %d: use 1 to 1048576", c.TrailingLogs)
 	m.Add(c.SnapshotInterval < 100*time.Millisecond || c.SnapshotInterval > time.Hour, "snapshot-interval", "--snapshot-interval %v: use 100ms to 1h", c.SnapshotInterval)
-	m = append(m, c.uniqueMistakes()...)
+	m = append(m, c.uniqueErrors()...)
 	for _, name := range c.Names {
 		m.Add(strings.ContainsAny(name, ":/* "), "http-names", "--http-names %s: use plain names, such as onced.example", name)
 	}
@@ -46,15 +46,15 @@ func (c *serveCmd) mistakes() configcheck.Errors {
 	for _, name := range []string{"peers", "join"} { // as when a template leaves the value out
 		m.Add(c.has(name) && c.isAlone(), name, "--%s is empty, so a new node would form a separate single-node cluster, where retries run again: give it a value, or remove the setting for a single node", name)
 	}
-	return append(m, c.gatewayMistakes()...)
+	return append(m, c.gatewayErrors()...)
 }
 
 // isAlone reports whether the settings name no other node.
 func (c *serveCmd) isAlone() bool { return len(c.Peers) == 0 && c.Join == "" }
 
-// tlsMistakes returns everything that is wrong with the TLS settings. It does not read the files,
+// tlsErrors returns everything that is wrong with the TLS settings. It does not read the files,
 // as settings may be checked on another host.
-func (c *serveCmd) tlsMistakes() (m configcheck.Errors) {
+func (c *serveCmd) tlsErrors() (m configcheck.Errors) {
 	m.Add(c.TLS != "" && c.Insecure, "insecure tls", "--insecure cannot be used with --tls: remove it, and use --tls-migration while the cluster migrates to TLS")
 	m.Add(c.TLSMigration && c.TLS == "", "tls-migration", "--tls-migration needs --tls: the cluster file")
 	m.Add(c.OpenMetrics && c.TLS == "", "open-metrics", "--open-metrics has no effect without --tls: /metrics requires no token in that case")
@@ -64,7 +64,7 @@ func (c *serveCmd) tlsMistakes() (m configcheck.Errors) {
 	return m
 }
 
-func (c *sharedFlags) sharedMistakes() (m configcheck.Errors) {
+func (c *sharedFlags) sharedErrors() (m configcheck.Errors) {
 	m.Add(c.MaxWait < time.Second || c.MaxWait > time.Hour, "max-wait", "--max-wait %v: use 1s to 1h", c.MaxWait)
 	m.Add(c.MaxInFlight < 1, "max-in-hand", "--max-in-hand %d: use at least 1", c.MaxInFlight)
 	m.Add(c.MaxInFlightPerNamespace < 0, "max-in-hand-per-namespace", "--max-in-hand-per-namespace %d: use 0 for no limit, or at least 1", c.MaxInFlightPerNamespace)
@@ -102,8 +102,8 @@ func (c *sharedFlags) sharedMistakes() (m configcheck.Errors) {
 		prefix := strings.TrimSuffix(flags[0], wrong.Names[0]) // "gateway-" or ""
 		m.Add(true, strings.Join(flags, " "), "--%s%w", prefix, wrong).Tolerated = wrong.Tolerated
 	}
-	// textMistakes finds placeholders and invisible characters.
-	return slices.Concat(m, c.textMistakes("--"), c.routeMistakes()) // their messages begin with the argument
+	// textErrors finds placeholders and invisible characters.
+	return slices.Concat(m, c.textErrors("--"), c.routeErrors()) // their messages begin with the argument
 }
 
 // checkAddr refuses an address that other hosts can reach without TLS: they could read and write
@@ -117,9 +117,9 @@ func (c *serveCmd) checkAddr(flag, addr string) error {
 	return fmt.Errorf("%s %s can be reached by other hosts without TLS, so anyone could read and write every key: create a cluster file with `onced cert init` and pass it to every node with --tls, or use 127.0.0.1, or --insecure on a trusted network", flag, addr)
 }
 
-// routeMistakes returns everything that is wrong with the routes. It leaves out mistakes in values
-// that a route inherits from the gateway's own settings: sharedMistakes reports those.
-func (c *sharedFlags) routeMistakes() (all configcheck.Errors) {
+// routeErrors returns everything that is wrong with the routes. It leaves out errors in values
+// that a route inherits from the gateway's own settings: sharedErrors reports those.
+func (c *sharedFlags) routeErrors() (all configcheck.Errors) {
 	all.Add(len(c.routes) > maxRoutes, routesSetting, "routes: there are %d, and the limit is %d, because each route adds matching time to requests: "+
 		"let one route match many paths, such as /shops/{shop}/charges", len(c.routes), maxRoutes).Tolerated = true
 	open := config.OpenSettlePaths(c.gatewayRoutes(), c.Default)
@@ -135,7 +135,7 @@ func (c *sharedFlags) routeMistakes() (all configcheck.Errors) {
 			}
 		}
 		place := "route " + r.Path + ": "
-		all = append(all, r.textMistakes(place)...)
+		all = append(all, r.textErrors(place)...)
 	}
 	for _, hidden := range config.HiddenRoutes(c.gatewayRoutes()) { // an earlier route takes their requests; a Twin has the same path and methods
 		r, by := c.routes[hidden.Route], c.routes[hidden.By]

@@ -16,11 +16,11 @@ import (
 	"testing"
 )
 
-// handWritten calls the functions of ledger.sql itself, as a shop in Ruby or PHP does, with one mistake.
+// handWritten calls the functions of ledger.sql itself, as a shop in Ruby or PHP does, with one bug.
 // The input "fails" is charged, and then its request fails.
 type handWritten struct {
-	db      *database
-	mistake string
+	db  *database
+	bug string
 }
 
 type sqlStep struct {
@@ -40,7 +40,7 @@ func (h handWritten) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	step, err := h.step(r)
 	if err != nil {
 		step = sqlStep{status: http.StatusRequestTimeout, headers: "{}"}
-		if h.mistake == "marks a 500" || r.URL.Path == "/outcome" {
+		if h.bug == "marks a 500" || r.URL.Path == "/outcome" {
 			step.status = http.StatusInternalServerError
 		}
 	}
@@ -49,7 +49,7 @@ func (h handWritten) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	for name, value := range headers {
 		w.Header().Set(name, value)
 	}
-	if h.mistake == "sends bytea as hex" {
+	if h.bug == "sends bytea as hex" {
 		step.body = []byte(`\x` + hex.EncodeToString(step.body))
 	}
 	w.Header().Set("Onced-Ledger", strconv.Itoa(step.status))
@@ -64,7 +64,7 @@ func (h handWritten) step(r *http.Request) (sqlStep, error) {
 		if err != nil || !step.work {
 			return step, err
 		}
-		if h.mistake == "never finishes" {
+		if h.bug == "never finishes" {
 			return sqlStep{status: http.StatusOK, headers: fmt.Sprintf(`{"Onced-Outcome": "pending", "Onced-Fence": %q}`, fence)}, nil
 		}
 		if _, err := h.finish(r, operation); err != nil {
@@ -73,7 +73,7 @@ func (h handWritten) step(r *http.Request) (sqlStep, error) {
 		return callSQL(h.db, "onced_outcome($1, $2, $3)", operation, fence, fingerprint)
 	}
 	input, _ := io.ReadAll(r.Body) // PostgreSQL refuses half of it
-	repeatFor := sql.NullString{String: "23h", Valid: h.mistake != "has no repeat_for"}
+	repeatFor := sql.NullString{String: "23h", Valid: h.bug != "has no repeat_for"}
 	step, err := callSQL(h.db, "onced_begin($1, $2, 'charge', $3, $4::text::interval, $5)", operation, fence, string(input), repeatFor, fingerprint)
 	switch {
 	case err != nil || !step.work:
@@ -86,13 +86,13 @@ func (h handWritten) step(r *http.Request) (sqlStep, error) {
 
 func (h handWritten) finish(r *http.Request, operation string) (sqlStep, error) {
 	status, user := http.StatusCreated, "ann"
-	if strings.HasPrefix(h.mistake, "reads the session") {
+	if strings.HasPrefix(h.bug, "reads the session") {
 		user = r.Header.Get("X-User")
 	}
 	switch {
-	case user == "" && h.mistake == "reads the session, and raises":
+	case user == "" && h.bug == "reads the session, and raises":
 		return sqlStep{}, errors.New("there is no session")
-	case user == "" && h.mistake == "reads the session, and refuses":
+	case user == "" && h.bug == "reads the session, and refuses":
 		status = http.StatusNotFound
 	}
 	tx, err := h.db.Begin()
@@ -107,10 +107,10 @@ func (h handWritten) finish(r *http.Request, operation string) (sqlStep, error) 
 	return step, cmp.Or(err, tx.Commit())
 }
 
-func TestSettleCheckFindsTheMistakesOfAHandWrittenLedger(t *testing.T) {
+func TestSettleCheckFindsTheBugsOfAHandWrittenLedger(t *testing.T) {
 	t.Parallel()
 	const unfinished = "has not finished a request that did its work and then failed (408)"
-	for mistake, want := range map[string]string{
+	for bug, want := range map[string]string{
 		"none":                           "ok: for a request that did its work and then failed (408), the outcome check returns 201 with the body `{\"user\":\"ann\"}`",
 		"never finishes":                 unfinished,
 		"has no repeat_for":              unfinished,
@@ -120,9 +120,9 @@ func TestSettleCheckFindsTheMistakesOfAHandWrittenLedger(t *testing.T) {
 		"sends bytea as hex":             "PostgreSQL's hex form of bytea",
 		"marks a 500":                    "the ledger must respond with 408",
 	} {
-		t.Run(mistake, func(t *testing.T) {
+		t.Run(bug, func(t *testing.T) {
 			t.Parallel()
-			shop := handWritten{newDatabase(t), mistake}
+			shop := handWritten{newDatabase(t), bug}
 			// One request at a time, as in a server with one worker. So only the request that fails is left to a check.
 			turn := make(chan struct{}, 1)
 			server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -133,7 +133,7 @@ func TestSettleCheckFindsTheMistakesOfAHandWrittenLedger(t *testing.T) {
 			defer server.Close()
 			out, err := exec.Command(onced(t), "settle", "check", server.URL+"/outcome", "--path", "/charges", "--timeout", "60s", "--wait", "300ms",
 				"--header", "X-User:ann", "--body", `"works"`, "--failing-body", `"fails"`).CombinedOutput()
-			if passes := mistake == "none" || mistake == "reads the session"; passes != (err == nil) || !strings.Contains(string(out), want) {
+			if passes := bug == "none" || bug == "reads the session"; passes != (err == nil) || !strings.Contains(string(out), want) {
 				t.Errorf("got %v, want %q in\n%s", err, want, out)
 			}
 		})

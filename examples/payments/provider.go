@@ -10,7 +10,7 @@ import (
 	"time"
 )
 
-const processorSchema = `
+const providerSchema = `
 	CREATE TABLE IF NOT EXISTS charges (
 		id     INTEGER PRIMARY KEY,
 		key    TEXT    NOT NULL UNIQUE,
@@ -24,7 +24,7 @@ const processorSchema = `
 		card   TEXT    NOT NULL
 	)`
 
-// processor stands in for the payment provider. It treats an Idempotency-Key as Stripe's API v1 does:
+// provider stands in for the payment provider. It treats an Idempotency-Key as Stripe's API v1 does:
 // a repeated request gets the first response, also if that was an error, with Idempotent-Replayed.
 // Other parameters under the same key are refused. Unlike Stripe, it never forgets a key, and has no 409
 // for a concurrent repeat.
@@ -36,16 +36,16 @@ const processorSchema = `
 //	tok_500        yes       500, also for every repeat: only GET /charges shows the charge
 //	tok_declined   no        402 card_error
 //	any other      no        400 invalid_request_error
-type processor struct{ db *sql.DB }
+type provider struct{ db *sql.DB }
 
-func (p *processor) routes() http.Handler {
+func (p *provider) routes() http.Handler {
 	mux := http.NewServeMux()
 	mux.HandleFunc("POST /charges", p.charge)
 	mux.HandleFunc("GET /charges", p.list)
 	return mux
 }
 
-func (p *processor) charge(w http.ResponseWriter, r *http.Request) {
+func (p *provider) charge(w http.ResponseWriter, r *http.Request) {
 	c, _, err := readCharge(w, r)
 	key := r.Header.Get("Idempotency-Key")
 	if key == "" {
@@ -77,12 +77,12 @@ func (p *processor) charge(w http.ResponseWriter, r *http.Request) {
 		time.Sleep(time.Second)
 		fallthrough
 	default:
-		answer(w, http.StatusCreated, first)
+		respond(w, http.StatusCreated, first)
 	}
 }
 
 // record stores the first request with a key, and returns it. Its ID is empty if nothing was charged.
-func (p *processor) record(ctx context.Context, key string, c charge) (first charge, repeated bool, err error) {
+func (p *provider) record(ctx context.Context, key string, c charge) (first charge, repeated bool, err error) {
 	tx, err := p.db.BeginTx(ctx, nil)
 	if err != nil {
 		return c, false, err
@@ -111,10 +111,10 @@ func isSlow(card string) bool { return strings.HasPrefix(card, "tok_slow") }
 const idempotencyError = "idempotency_error"
 
 func fail(w http.ResponseWriter, status int, kind, message string) {
-	answer(w, status, map[string]string{"type": kind, "error": message})
+	respond(w, status, map[string]string{"type": kind, "error": message})
 }
 
-func (p *processor) list(w http.ResponseWriter, r *http.Request) {
+func (p *provider) list(w http.ResponseWriter, r *http.Request) {
 	made := []charge{}
 	rows, err := p.db.QueryContext(r.Context(), `SELECT 'ch_' || id, amount, card FROM charges ORDER BY id`)
 	if err == nil {
@@ -130,5 +130,5 @@ func (p *processor) list(w http.ResponseWriter, r *http.Request) {
 		refuse(w, http.StatusInternalServerError, err)
 		return
 	}
-	answer(w, http.StatusOK, map[string][]charge{"charges": made})
+	respond(w, http.StatusOK, map[string][]charge{"charges": made})
 }
