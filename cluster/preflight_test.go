@@ -14,6 +14,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/onced/onced/cluster/backup"
 	"github.com/onced/onced/cluster/datadir"
 	"github.com/onced/onced/cluster/state"
 	"github.com/onced/onced/fsm"
@@ -49,20 +50,20 @@ func plant(t *testing.T, dir string, names ...string) {
 
 // stoppedWithAKey returns a stopped node that has the key "key", and its backup.
 func stoppedWithAKey(t *testing.T) (*testCluster, *bytes.Buffer) {
-	c, backup := startCluster(t, 1, nil), new(bytes.Buffer)
+	c, saved := startCluster(t, 1, nil), new(bytes.Buffer)
 	c.begin(0, createOf("key", "id", "a@example.com"), 0, fsm.Code_CREATED)
-	orFatal(t, c.nodes[0].Backup(t.Context(), backup, nil))
+	orFatal(t, c.nodes[0].Backup(t.Context(), saved, nil))
 	c.stop(0)
-	return c, backup
+	return c, saved
 }
 
 // A restored node loses files, before or after its first start. It also has leftovers, which a start would remove.
 func TestARefusedStartChangesNothing(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
-		_, backup := stoppedWithAKey(t)
+		_, saved := stoppedWithAKey(t)
 		origin := newCluster(t, 1, nil)
-		_, err := Restore(origin.dirs[0], "n1", backup)
+		_, err := backup.Restore(origin.dirs[0], "n1", saved)
 		orFatal(t, err)
 		refuses := func(want string, lost ...string) {
 			t.Helper()
@@ -107,8 +108,8 @@ func TestARefusedStartChangesNothing(t *testing.T) {
 
 		// After a crash, the store may still be as it was at entry 1, which fits an empty log.
 		origin = newCluster(t, 1, nil)
-		_, backup = stoppedWithAKey(t)
-		_, err = Restore(origin.dirs[0], "n1", backup)
+		_, saved = stoppedWithAKey(t)
+		_, err = backup.Restore(origin.dirs[0], "n1", saved)
 		orFatal(t, err)
 		s, err := onDisk(origin.dirs[0]).State(state.Options{})
 		orFatal(t, err)
@@ -130,7 +131,7 @@ func TestFilesOfOthersSurviveInALinkedState(t *testing.T) {
 		}
 		leftovers := []string{"state/whole/CURRENT", "state/store-000001/0.back", "state/store-000001/generation-0000000007.rows"}
 		plant(t, dir, foreign...)
-		orFatal(t, BackupStopped(t.Context(), dir, io.Discard, nil))
+		orFatal(t, backup.WriteStopped(t.Context(), dir, io.Discard, nil))
 		plant(t, dir, leftovers...)
 
 		var log bytes.Buffer
@@ -152,11 +153,11 @@ func TestFilesOfOthersSurviveInALinkedState(t *testing.T) {
 func TestARestoreDeletesNoFilesOfOthers(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
-		_, backup := stoppedWithAKey(t)
+		_, saved := stoppedWithAKey(t)
 		dir := t.TempDir()
 		plant(t, dir, "state/CURRENT", "state/backups/monday")
 		before := listing(t, dir)
-		if _, err := Restore(dir, "n1", backup); err == nil || !strings.Contains(err.Error(), "it holds state/backups") || listing(t, dir) != before {
+		if _, err := backup.Restore(dir, "n1", saved); err == nil || !strings.Contains(err.Error(), "it holds state/backups") || listing(t, dir) != before {
 			t.Errorf("the error is %v, and the files are\n%s", err, listing(t, dir))
 		}
 	})

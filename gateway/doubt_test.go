@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cluster/backup"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/gateway/identity"
@@ -88,10 +89,10 @@ func TestACancellationHasItsKeyWhereTheRequestHasIt(t *testing.T) {
 
 // restored returns a rig with the settings of the first gateway of g, whose only node is restored
 // from the backup.
-func (g *rig) restored(backup *bytes.Buffer) *rig {
+func (g *rig) restored(saved *bytes.Buffer) *rig {
 	g.t.Helper()
 	cfg, nodes := g.gateways[0].cfg, inprocess.Configs(g.t, 1)
-	if _, err := cluster.Restore(nodes[0].DataDir, "n1", backup); err != nil {
+	if _, err := backup.Restore(nodes[0].DataDir, "n1", saved); err != nil {
 		g.t.Fatal(err)
 	}
 	node := inprocess.Start(g.t, nodes)[0]

@@ -7,7 +7,7 @@ import (
 	"os"
 	"regexp"
 
-	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cluster/backup"
 )
 
 // keepIfOfAnotherCluster gives the file at path a second name, unless the backup at newer may replace it.
@@ -20,7 +20,7 @@ import (
 //	its head cannot be read     kept as onced.backup.unknown-20260301T100000, after its modification time
 func keepIfOfAnotherCluster(path, newer string) (kept string, _ error) {
 	id, err := clusterOfBackup(path)
-	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, cluster.ErrNoBackup) {
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, backup.ErrNoBackup) {
 		return "", nil
 	}
 	if err != nil || !clusterID.MatchString(id) {
@@ -50,5 +50,5 @@ func clusterOfBackup(path string) (string, error) {
 		return "", err
 	}
 	defer f.Close()
-	return cluster.BackupClusterID(f)
+	return backup.ClusterID(f)
 }

@@ -10,7 +10,7 @@ import (
 	"net/textproto"
 	"time"
 
-	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cluster/backup"
 	"github.com/onced/onced/internal/protocol"
 )
 
@@ -50,9 +50,9 @@ func (p *progress) ofNode(ctx context.Context, alive func()) context.Context {
 
 // Write gets a copy of the backup's bytes, and prints how many were read. The total is in the backup's header.
 func (p *progress) Write(b []byte) (int, error) {
-	if p.size == 0 && p.read < cluster.MaxBackupHead {
+	if p.size == 0 && p.read < backup.MaxHead {
 		p.start = append(p.start, b...)
-		p.size = cluster.BackupSize(bytes.NewReader(p.start))
+		p.size = backup.Size(bytes.NewReader(p.start))
 	}
 	p.read += int64(len(b))
 	p.printf("Reading the backup: %d of %d MiB", p.read>>20, p.size>>20)

@@ -11,7 +11,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/cluster/backup"
 	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/fsm"
 )
@@ -20,14 +20,14 @@ import (
 // fails, so that no script takes the file for a whole backup. A partial backup never replaces a file.
 func (c *BackupCmd) fromDataDir(s *console.Session, progress *progress) error {
 	if info, err := os.Stat(c.File); c.File != "-" && err == nil && info.Mode().IsRegular() {
-		if err = c.writeFrom(s, progress, cluster.BackupStopped); errors.Is(err, cluster.ErrPartial) {
+		if err = c.writeFrom(s, progress, backup.WriteStopped); errors.Is(err, backup.ErrPartial) {
 			return fmt.Errorf("%w. To save the readable keys, name a file that does not exist yet", err)
 		}
 		return err
 	}
-	var damage cluster.Damage
+	var damage backup.Damage
 	err := c.writeFrom(s, progress, func(ctx context.Context, dataDir string, w io.Writer, checked fsm.Progress) (err error) {
-		damage, err = cluster.SalvageStopped(ctx, dataDir, w, checked)
+		damage, err = backup.SalvageStopped(ctx, dataDir, w, checked)
 		return err
 	})
 	if err != nil || damage.Lost() == nil {
@@ -52,14 +52,14 @@ func (c *BackupCmd) writeFrom(s *console.Session, progress *progress, take func(
 	defer copying.Wait() // until it has removed its temporary files
 	defer r.Close()
 	defer cancel()
-	backup := bufio.NewReader(io.TeeReader(r, progress))
-	if _, err := backup.Peek(1); err != nil {
+	content := bufio.NewReader(io.TeeReader(r, progress))
+	if _, err := content.Peek(1); err != nil {
 		return err
 	}
-	return c.write(s, backup)
+	return c.write(s, content)
 }
 
-func printDamage(w io.Writer, d cluster.Damage) {
+func printDamage(w io.Writer, d backup.Damage) {
 	if d.Store != nil {
 		fmt.Fprintf(w, "Warning: the store is damaged, so the backup gets only its readable part: %s.\n", console.Cell(d.Store.Error()))
 		fmt.Fprintln(w, "Warning: access tokens may be lost. `onced backup --check` lists those that were saved.")
@@ -85,9 +85,9 @@ func printDamage(w io.Writer, d cluster.Damage) {
 }
 
 // describeLoss says what a backup lacks. index and at are those of its last log entry.
-func describeLoss(l *cluster.Lost, index uint64, at time.Time) string {
+func describeLoss(l *backup.Lost, index uint64, at time.Time) string {
 	var parts []string
-	if *l != (cluster.Lost{LaterWrites: true}) {
+	if *l != (backup.Lost{LaterWrites: true}) {
 		parts = append(parts, fmt.Sprintf("Lost with a damaged store: %d keys that are blocked after a restore, %d keys whose names are lost too, so that a retry runs again, and %d resources.", l.Blocked, l.Unnamed, l.Resources))
 	}
 	if l.LaterWrites {

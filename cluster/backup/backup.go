@@ -1,9 +1,18 @@
-package cluster
+// Package backup writes, checks and restores backups. It needs no running node.
+//
+// A backup is one file with a copy of the replicated state. Write writes it, and Restore makes a node
+// of a new cluster from it. Its format is:
+//
+//	"onced-backup 1\n"
+//	length  4 bytes, big endian, of the head
+//	head    JSON Info
+//	state   head.StateSize bytes, as a snapshot is streamed between nodes
+//	sum     SHA-256 of everything before it
+package backup
 
 import (
 	"bytes"
 	"cmp"
-	"context"
 	"crypto/sha256"
 	"encoding/binary"
 	"encoding/json"
@@ -21,18 +30,10 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
-// A backup is one file with a copy of the replicated state. Backup writes it, and Restore makes a node
-// of a new cluster from it. Its format is:
-//
-//	"onced-backup 1\n"
-//	length  4 bytes, big endian, of the head
-//	head    JSON BackupInfo
-//	state   head.StateSize bytes, as a snapshot is streamed between nodes
-//	sum     SHA-256 of everything before it
-const backupMagic = "onced-backup 1\n"
+const magic = "onced-backup 1\n"
 
-// BackupInfo describes a backup.
-type BackupInfo struct {
+// Info describes a backup.
+type Info struct {
 	Size      int64     `json:"-"`            // bytes of the file
 	ClusterID string    `json:"cluster_id"`   // the cluster that it was taken from
 	Index     uint64    `json:"index"`        // the last log entry in it
@@ -52,28 +53,19 @@ type Lost struct {
 	Blocked   int   `json:"blocked_keys"`
 	Unnamed   int64 `json:"unnamed_keys"`
 	Resources int64 `json:"resources"`
-	// LaterWrites is set if the node's log may have had entries after BackupInfo.Index.
+	// LaterWrites is set if the node's log may have had entries after Info.Index.
 	LaterWrites bool `json:"later_writes,omitempty"`
 }
 
-// MaxBackupHead bounds the bytes of a backup's head, which has at most 10,000 names of tokens.
-const MaxBackupHead = 4 << 20
+// MaxHead bounds the bytes of a backup's head, which has at most 10,000 names of tokens.
+const MaxHead = 4 << 20
 
-// Backup writes a consistent copy of the state, with its checksum. The copy has everything that was
-// acknowledged before the call. Before the first byte it checks all keys, and reports that to
-// progress, which may be nil.
-func (n *Node) Backup(ctx context.Context, w io.Writer, progress fsm.Progress) error {
-	if err := n.Barrier(ctx); err != nil {
-		return err
-	}
-	return writeBackup(n.state, nil, w, progress)
+// Write writes a backup of s. Before the first byte it checks all keys, and reports that to progress, which may be nil.
+func Write(s *state.State, w io.Writer, progress fsm.Progress) error {
+	return write(s, nil, w, progress)
 }
 
-// NoteBackup records that a backup was stored just now. Backup cannot record that itself, because
-// the receiver may fail to write what it was sent.
-func (n *Node) NoteBackup() { n.lastBackup.Store(n.Now()) }
-
-func writeBackup(s *state.State, lost *Lost, w io.Writer, progress fsm.Progress) error {
+func write(s *state.State, lost *Lost, w io.Writer, progress fsm.Progress) error {
 	c, err := s.Copy(progress)
 	if err != nil {
 		return fmt.Errorf("back up: %w", err)
@@ -87,7 +79,7 @@ func writeBackup(s *state.State, lost *Lost, w io.Writer, progress fsm.Progress)
 	if lost != nil { // earlier releases would take the retry of a lost key for another request, so they must refuse it
 		level = max(level, fsm.DeleteLevel)
 	}
-	head, err := json.Marshal(BackupInfo{
+	head, err := json.Marshal(Info{
 		ClusterID: status.FormatID(c.Meta.ClusterId), Index: c.Meta.AppliedIndex, Term: c.Meta.AppliedTerm,
 		Time: time.UnixMilli(c.Meta.Time).UTC(), StateSize: c.Size, Tokens: tokens,
 		Records: new(status.RecordsOf(c.Meta)), FeatureLevel: level, Lost: lost,
@@ -95,7 +87,7 @@ func writeBackup(s *state.State, lost *Lost, w io.Writer, progress fsm.Progress)
 	if err != nil {
 		return fmt.Errorf("encode head: %w", err)
 	}
-	start := append(binary.BigEndian.AppendUint32([]byte(backupMagic), uint32(len(head))), head...)
+	start := append(binary.BigEndian.AppendUint32([]byte(magic), uint32(len(head))), head...)
 	sum := sha256.New()
 	if _, err := io.CopyN(io.MultiWriter(w, sum), io.MultiReader(bytes.NewReader(start), c.Content), int64(len(start))+c.Size); err != nil {
 		return fmt.Errorf("write backup: %w", err)
@@ -110,14 +102,14 @@ func writeBackup(s *state.State, lost *Lost, w io.Writer, progress fsm.Progress)
 // cluster, with the content of a backup. Restore the same backup for each node that forms the
 // cluster: nodes with different content refuse each other. If Restore fails, it leaves nothing
 // behind.
-func Restore(dataDir, nodeID string, backup io.Reader) (BackupInfo, error) {
-	b, err := openBackup(backup)
+func Restore(dataDir, nodeID string, file io.Reader) (Info, error) {
+	b, err := open(file)
 	if err != nil {
-		return BackupInfo{}, err
+		return Info{}, err
 	}
 	// CreateSeeded removes a state that has no identity beside it, as the leftover of a killed restore.
 	if names := state.ForeignNames(filepath.Join(dataDir, datadir.StateDir)); len(names) > 0 {
-		return BackupInfo{}, peer.NotEmptyError(dataDir, filepath.Join(datadir.StateDir, names[0]))
+		return Info{}, peer.NotEmptyError(dataDir, filepath.Join(datadir.StateDir, names[0]))
 	}
 	err = peer.CreateSeeded(dataDir, nodeID, datadir.StateDir, func(dir string) ([sha256.Size]byte, error) {
 		err := state.Load(dir, b.state)
@@ -127,28 +119,28 @@ func Restore(dataDir, nodeID string, backup io.Reader) (BackupInfo, error) {
 	return b.info, err
 }
 
-// CheckBackup reads a whole backup, and fails if it is damaged or of a later release.
-func CheckBackup(backup io.Reader) (BackupInfo, error) {
-	b, err := openBackup(backup)
+// Check reads a whole backup, and fails if it is damaged or of a later release.
+func Check(file io.Reader) (Info, error) {
+	b, err := open(file)
 	if err != nil {
-		return BackupInfo{}, err
+		return Info{}, err
 	}
 	_, err = b.finish()
 	return b.info, err
 }
 
-// BackupSize returns the size of the backup that begins with start, or 0 if start is too short.
-func BackupSize(start io.Reader) int64 {
-	b, err := openBackup(start)
+// Size returns the size of the backup that begins with start, or 0 if start is too short.
+func Size(start io.Reader) int64 {
+	b, err := open(start)
 	if err != nil {
 		return 0
 	}
 	return b.info.Size
 }
 
-// BackupClusterID returns the id of the cluster from which a backup was taken. It reads only the head.
-func BackupClusterID(backup io.Reader) (string, error) {
-	b, err := openBackup(backup)
+// ClusterID returns the id of the cluster from which a backup was taken. It reads only the head.
+func ClusterID(file io.Reader) (string, error) {
+	b, err := open(file)
 	if err != nil {
 		return "", err
 	}
@@ -158,23 +150,23 @@ func BackupClusterID(backup io.Reader) (string, error) {
 // ErrNoBackup is the error for a file that does not begin as a backup does.
 var ErrNoBackup = errors.New("not a backup")
 
-var errBackupDamaged = errors.New("it is corrupt or truncated: its checksum is wrong")
+var errDamaged = errors.New("it is corrupt or truncated: its checksum is wrong")
 
-// backupReader reads a backup in one pass, so it may come from a pipe. Nothing in it can be trusted
+// reader reads a backup in one pass, so it may come from a pipe. Nothing in it can be trusted
 // until finish has succeeded.
-type backupReader struct {
-	info  BackupInfo
+type reader struct {
+	info  Info
 	state io.Reader // each read also feeds sum
 	sum   hash.Hash
 	file  io.Reader
 }
 
-// openBackup reads a backup up to its state.
-func openBackup(file io.Reader) (*backupReader, error) {
-	b := &backupReader{sum: sha256.New(), file: file}
+// open reads a backup up to its state.
+func open(file io.Reader) (*reader, error) {
+	b := &reader{sum: sha256.New(), file: file}
 	summed := io.TeeReader(file, b.sum)
-	start, err := io.ReadAll(io.LimitReader(summed, int64(len(backupMagic)+4)))
-	length, isBackup := bytes.CutPrefix(start, []byte(backupMagic))
+	start, err := io.ReadAll(io.LimitReader(summed, int64(len(magic)+4)))
+	length, isBackup := bytes.CutPrefix(start, []byte(magic))
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("read backup: %w", err)
@@ -182,15 +174,15 @@ func openBackup(file io.Reader) (*backupReader, error) {
 		return nil, fmt.Errorf("it is empty, and %w", ErrNoBackup)
 	case !isBackup:
 		return nil, fmt.Errorf("it is %w of onced, or one of a later release", ErrNoBackup)
-	case len(length) < 4 || binary.BigEndian.Uint32(length) > MaxBackupHead:
-		return nil, errBackupDamaged
+	case len(length) < 4 || binary.BigEndian.Uint32(length) > MaxHead:
+		return nil, errDamaged
 	}
 	text, err := io.ReadAll(io.LimitReader(summed, int64(binary.BigEndian.Uint32(length))))
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("read backup: %w", err)
 	case json.Unmarshal(text, &b.info) != nil:
-		return nil, errBackupDamaged
+		return nil, errDamaged
 	case b.info.FeatureLevel > fsm.FeatureLevel:
 		return nil, fmt.Errorf("it is from a later release, with feature level %d, and this release has %d: use the release that made it", b.info.FeatureLevel, fsm.FeatureLevel)
 	}
@@ -200,7 +192,7 @@ func openBackup(file io.Reader) (*backupReader, error) {
 }
 
 // finish reads the rest of the backup, and returns its checksum if that is right.
-func (b *backupReader) finish() (sum [sha256.Size]byte, err error) {
+func (b *reader) finish() (sum [sha256.Size]byte, err error) {
 	if _, err := io.Copy(io.Discard, b.state); err != nil {
 		return sum, fmt.Errorf("read backup: %w", err)
 	}
@@ -209,7 +201,7 @@ func (b *backupReader) finish() (sum [sha256.Size]byte, err error) {
 		return sum, fmt.Errorf("read backup: %w", err)
 	}
 	if !bytes.Equal(end, b.sum.Sum(nil)) {
-		return sum, errBackupDamaged
+		return sum, errDamaged
 	}
 	return [sha256.Size]byte(end), nil
 }

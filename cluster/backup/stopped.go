@@ -1,6 +1,6 @@
 //go:build !wasip1
 
-package cluster
+package backup
 
 import (
 	"cmp"
@@ -23,20 +23,20 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
-// ErrPartial is the error of BackupStopped for a data directory that needs SalvageStopped.
+// ErrPartial is the error of WriteStopped for a data directory that needs SalvageStopped.
 var ErrPartial = errors.New("a backup would be partial")
 
-// BackupStopped writes a backup of the data directory of a node that is not running. It is for a
+// WriteStopped writes a backup of the data directory of a node that is not running. It is for a
 // cluster that has lost its majority.
 //
 // It copies the node's state, applies the rest of the log to the copy, and backs that up. So the
 // backup even includes entries that were never committed. The node's store and log do not change, and
 // the node can be started again.
-func BackupStopped(ctx context.Context, dataDir string, w io.Writer, progress fsm.Progress) error {
+func WriteStopped(ctx context.Context, dataDir string, w io.Writer, progress fsm.Progress) error {
 	return (&stoppedBackup{dataDir: dataDir, out: w, progress: progress}).run(ctx)
 }
 
-// SalvageStopped is BackupStopped for a directory that may be damaged. The backup has what is readable, and
+// SalvageStopped is WriteStopped for a directory that may be damaged. The backup has what is readable, and
 // blocks the keys that the store has lost (fsm.Salvage).
 func SalvageStopped(ctx context.Context, dataDir string, w io.Writer, progress fsm.Progress) (Damage, error) {
 	b := &stoppedBackup{dataDir: dataDir, out: w, progress: progress, mayBePartial: true}
@@ -193,7 +193,7 @@ func (b *stoppedBackup) writeFork(ctx context.Context, fail func(error), fork *s
 			return fmt.Errorf("%w: %v", ErrPartial, b.damage.Log)
 		}
 	}
-	return writeBackup(copied, b.damage.Lost(), b, b.progress)
+	return write(copied, b.damage.Lost(), b, b.progress)
 }
 
 // checkUser refuses to run as another user than the node does: root would leave files that the
