@@ -40,19 +40,31 @@ func statuses(printed string) (all []string) {
 	return all
 }
 
+// startCommands returns the commands of docs/start.md: those for the local cluster, and those for the binary alone.
+func startCommands(t *testing.T) (tutorial, byHand []pasted) {
+	t.Helper()
+	blocks := pastedFrom(t, "../../../docs/start.md")
+	at := slices.IndexFunc(blocks, func(b pasted) bool { return strings.HasPrefix(b.commands, "go build ") })
+	if at < 1 {
+		t.Fatal("docs/start.md must show the local cluster, and then go build")
+	}
+	return blocks[:at:at], blocks[at:]
+}
+
 func TestTheTutorialAndTheHTTPAPICanBePasted(t *testing.T) {
 	if testing.Short() {
 		t.Skip("the README's test starts a cluster by the script, too")
 	}
 	needs.Program(t, "haproxy", "haproxy")
 	t.Parallel()
-	tutorial := pastedFrom(t, "../../../docs/local-cluster.md")
+	tutorial, _ := startCommands(t)
 	// On a busy machine, a key of the load could expire between its two requests. So the short TTL ends before the load.
 	load := slices.IndexFunc(tutorial, func(b pasted) bool { return strings.Contains(b.commands, "scripts/cluster load") })
 	tutorial = slices.Insert(tutorial, load, pasted{commands: "scripts/cluster up --ttl 1m\n"})
 	last := len(tutorial) - 1 // it stops the cluster
-	blocks := slices.Concat(tutorial[:last], []pasted{{commands: "scripts/cluster up >/dev/null\n"}}, pastedFrom(t, "../../../docs/http-api.md"),
-		pastedFrom(t, "../../../docs/resources.md"), pastedFrom(t, "../../../docs/import.md"), tutorial[last:],
+	resources := slices.DeleteFunc(pastedFrom(t, "../../../docs/resources.md"), storesAWebhook) // that has a test of its own
+	blocks := slices.Concat(tutorial[:last], []pasted{{commands: "scripts/cluster up >/dev/null\n"}},
+		resources, pastedFrom(t, "../../../docs/import.md"), tutorial[last:],
 		[]pasted{{commands: "if curl -s http://127.0.0.1:8000/livez; then exit 1; fi\ntest ! -e \"$ONCED_CLUSTER_DIR\"\n"}})
 	printed := strings.Join(pasteLocally(t, blocks, "scripts/chaos failover", "true"), "") // the README's test runs it
 	want := []string{"201", "201+", "201", "201", "409", "201", "201+", "201", "204", "204", "410"}
