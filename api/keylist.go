@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/limits"
 	"github.com/onced/onced/internal/protocol"
 )
 
@@ -70,14 +71,14 @@ func (s *server) sendKeys(x *exchange, keys []fsm.Held, more, all bool) error {
 		page["total"] = s.cluster.Meta().GetBlocked()
 	}
 	// Warn of a recent restore: a request that ran after the backup was taken has no record.
-	if at := s.cluster.Meta().RestoredAt(); x.query.Has("key") && at != 0 && s.cluster.Now()-at < maxTTL.Milliseconds() {
+	if at := s.cluster.Meta().RestoredAt(); x.query.Has("key") && at != 0 && s.cluster.Now()-at < limits.MaxTTL.Milliseconds() {
 		page["restored_at"] = stamp(at)
 	}
 	return x.sendValue(http.StatusOK, page)
 }
 
 func (x *exchange) limit() (int, error) {
-	n, err := asNumber("limit", cmp.Or(x.query.Get("limit"), "100"), 1, 1000)
+	n, err := asNumber("limit", cmp.Or(x.query.Get("limit"), "100"), 1, limits.MaxPage)
 	return int(n), err
 }
 

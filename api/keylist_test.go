@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/limits"
 	"github.com/onced/onced/internal/protocol"
 )
 
@@ -83,7 +84,7 @@ func TestAKeyIsFoundInAllNamespaces(t *testing.T) {
 
 func TestAKeyIsFoundByWhatPeopleHaveOfIt(t *testing.T) {
 	s := newService(t)
-	long := strings.Repeat("k", protocol.MaxKey)
+	long := strings.Repeat("k", limits.MaxKey)
 	ann, bob, hashed := protocol.MiddlewareKey("ann", "k"), protocol.MiddlewareKey("bob", "k"), protocol.HashedKey("order 7")
 	for _, key := range []string{ann, bob, hashed, protocol.MiddlewareKey("ann", long), protocol.MiddlewareKey("ann", "a.k"), "a.k"} {
 		s.failedInGateway("shop", key)

@@ -6,6 +6,7 @@ import (
 
 	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/limits"
 	"github.com/onced/onced/internal/protocol"
 )
 
@@ -74,7 +75,7 @@ func (s *server) forgetKey(x *exchange) error {
 	c := &fsm.Command{Kind: fsm.Kind_FORGET, Namespace: x.namespace, Key: x.key}
 	var err error
 	if x.query.Has("fence") { // refuse an empty one: a shell variable may have been unset
-		if c.Fence, err = asNumber("fence", x.query.Get("fence"), 1, maxFence); err != nil {
+		if c.Fence, err = asNumber("fence", x.query.Get("fence"), 1, limits.MaxFence); err != nil {
 			return err
 		}
 	}

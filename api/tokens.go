@@ -9,6 +9,7 @@ import (
 
 	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/limits"
 	"github.com/onced/onced/internal/protocol"
 )
 
@@ -110,7 +111,7 @@ func (s *server) createToken(x *exchange) error {
 		return err
 	case name == "":
 		return wrong("name", "send a name for the token")
-	case !protocol.IsService(name) || strings.Trim(name, ".") == "" || strings.HasPrefix(name, credentialPrefix): // it is used in paths, logs and command lines
+	case !limits.IsName(name) || strings.Trim(name, ".") == "" || strings.HasPrefix(name, credentialPrefix): // it is used in paths, logs and command lines
 		return wrongValue("name", name, "use 1 to 64 letters, digits, '-', '_' or '.', but not a token itself")
 	case name == OperatorName:
 		return wrongValue("name", name, "this name is reserved for callers with the cluster file: choose another")
@@ -119,7 +120,7 @@ func (s *server) createToken(x *exchange) error {
 	case service == nil:
 	case c.Token.Role != Gateway:
 		return wrong("service", "it applies only to the role gateway: leave it out. A client is limited to its namespace")
-	case !protocol.IsService(*service):
+	case !limits.IsName(*service):
 		return wrongValue("service", *service, "use the --service of the gateway: 1 to 64 letters, digits, '-', '_' or '.'")
 	default:
 		c.Token.Service = *service

@@ -14,6 +14,7 @@ import (
 	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/jsonbody"
+	"github.com/onced/onced/internal/limits"
 	"github.com/onced/onced/internal/protocol"
 )
 
@@ -55,7 +56,7 @@ func (s *server) checkNewField(name string, force bool, fields int) error {
 	switch {
 	case name == "":
 		return wrong("field", `send the path of the field inside data, such as "email" or "tickets.seat"`)
-	case len(name) > 255 || !utf8.ValidString(name) || strings.ContainsFunc(name, unicode.IsControl):
+	case len(name) > limits.MaxKey || !utf8.ValidString(name) || strings.ContainsFunc(name, unicode.IsControl):
 		return wrongValue("field", name, "use up to 255 bytes of UTF-8, without control characters")
 	case fields >= MaxUniqueFields:
 		return protocol.Conflict.With(fmt.Sprintf("the cluster has %d unique fields, and allows %d: remove one first", fields, MaxUniqueFields))

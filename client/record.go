@@ -12,6 +12,7 @@ import (
 	"time"
 	"unicode/utf8"
 
+	"github.com/onced/onced/internal/limits"
 	"github.com/onced/onced/internal/protocol"
 )
 
@@ -214,7 +215,7 @@ func parseGrant(b []byte, key, attemptID string) (*Claim, error) {
 // the cluster knows whether a purchase was made (see Same). It accepts only 200 to 599, so any other
 // status goes into the body of a 500, which counts as a purchase.
 func notKept(status int) *Response {
-	if status >= 200 && status <= 599 {
+	if limits.IsStatus(status) {
 		return &Response{Status: status, BodyDropped: true}
 	}
 	return &Response{Status: http.StatusInternalServerError, Header: http.Header{"Content-Type": {protocol.ProblemMedia}}, Body: protocol.NotKept(status, "").ForCallers().JSON()}

@@ -12,6 +12,7 @@ import (
 	"github.com/onced/onced/cluster/peer"
 	"github.com/onced/onced/cluster/rpc"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/limits"
 )
 
 // This file has the commands by which an operator manages nodes. Any node accepts them. All but
@@ -21,7 +22,7 @@ import (
 // voter counts in the majority once it has caught up. AddNode waits until then, but at most for
 // voteTimeout.
 func (n *Node) AddNode(ctx context.Context, id, addr string, voter bool) error {
-	if !peer.ValidID(id) {
+	if !limits.IsName(id) {
 		return fmt.Errorf("%w: node id %q: use 1 to 64 of A-Z a-z 0-9 . _ -", ErrInvalidNode, id)
 	}
 	if err := checkAddr(addr); err != nil {

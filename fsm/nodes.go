@@ -6,6 +6,8 @@ import (
 	"slices"
 
 	"google.golang.org/protobuf/proto"
+
+	"github.com/onced/onced/internal/limits"
 )
 
 // The state has a table of the cluster's nodes (Meta.Nodes). BIND fills it, and ADMIT and DISMISS
@@ -123,7 +125,7 @@ func SameNodes(a, b []*Node) bool {
 }
 
 // fenceSkip is what skipFences adds if the clock is wrong. It covers the grants since the backup: at a
-// million a second, those of 12 days. Thousands of such skips fit below maxFence.
+// million a second, those of 12 days. Thousands of such skips fit below limits.MaxFence.
 const fenceSkip = 1 << 40
 
 // skipFences raises the fence of a restored cluster. Since the backup was taken, the original cluster
@@ -161,7 +163,7 @@ func (x *Meta) RestoredAt() int64 {
 func (m *Machine) Reseat() error {
 	t := &transaction{batch: m.store.Batch(), meta: proto.CloneOf(m.meta.Load()), scratch: &m.scratch}
 	defer t.batch.Discard()
-	if t.meta.Fence > maxFence-2*fenceSkip {
+	if t.meta.Fence > limits.MaxFence-2*fenceSkip {
 		return fmt.Errorf("reseat machine: its fence %d is too close to the highest possible one", t.meta.Fence)
 	}
 	t.meta.AppliedIndex, t.meta.AppliedTerm = 0, 0

@@ -3,6 +3,8 @@ package fsm
 import (
 	"bytes"
 	"testing"
+
+	"github.com/onced/onced/internal/limits"
 )
 
 func TestReseatedStateBelongsToNoClusterAndKeepsTheRest(t *testing.T) {
@@ -54,7 +56,7 @@ func TestReseatedStateBelongsToNoClusterAndKeepsTheRest(t *testing.T) {
 	if o := r.do(create("A", "id-1", key("made"), unique("email", "a@example.com"))); o.Code != Code_CREATED {
 		t.Errorf("the create again: %s", brief(o))
 	}
-	if o := r.do(claim("C", key("new"))); o.Code != Code_GRANTED || o.Record.Fence <= granted.Record.Fence+fenceSkip || o.Record.Fence >= maxFence {
+	if o := r.do(claim("C", key("new"))); o.Code != Code_GRANTED || o.Record.Fence <= granted.Record.Fence+fenceSkip || o.Record.Fence >= limits.MaxFence {
 		t.Errorf("a new claim: %s", brief(o))
 	}
 	late := complete(granted.Record.Fence, "x")
@@ -100,14 +102,14 @@ func TestNoTwoClustersOfOneBackupGrantTheSameFence(t *testing.T) {
 func TestReseatRefusesToRunOutOfFences(t *testing.T) {
 	r := newRig(t)
 	r.do(claim("A"))
-	for range maxFence / fenceSkip {
-		if r.Meta().Fence > maxFence-2*fenceSkip {
+	for range limits.MaxFence / fenceSkip {
+		if r.Meta().Fence > limits.MaxFence-2*fenceSkip {
 			break
 		}
 		r.reseat()
 	}
 	before := r.hash()
-	if err := r.Reseat(); err == nil || r.Meta().Fence > maxFence {
+	if err := r.Reseat(); err == nil || r.Meta().Fence > limits.MaxFence {
 		t.Errorf("the fence may pass 2^53, and is %d", r.Meta().Fence)
 	}
 	if r.hash() != before {

@@ -3,6 +3,8 @@ package fsm
 import (
 	"fmt"
 	"testing"
+
+	"github.com/onced/onced/internal/limits"
 )
 
 func subject(name string, expired bool) *Subject {
@@ -32,7 +34,7 @@ func (r *rig) recountEntries() {
 		if e.Namespace != "" {
 			stored++
 		}
-		if counted += int(e.Others); len(p.Key) > 1+SubjectSize && !isKey(string(p.Key[1+SubjectSize:])) {
+		if counted += int(e.Others); len(p.Key) > 1+SubjectSize && !limits.IsKey(string(p.Key[1+SubjectSize:])) {
 			counted--
 		}
 	}

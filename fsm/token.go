@@ -7,6 +7,8 @@ import (
 	"strings"
 
 	"google.golang.org/protobuf/proto"
+
+	"github.com/onced/onced/internal/limits"
 )
 
 // Callers of the API authenticate with tokens. A token has an id, a name, a role, and a secret, of
@@ -170,13 +172,13 @@ func (c *Command) invalidToken() string {
 		return "the time is not 0 to 100 years"
 	case c.Kind == Kind_ROTATE_TOKEN:
 		return ""
-	case !isKey(token.Name):
+	case !limits.IsKey(token.Name):
 		return "the token's name is not 1 to 255 bytes of visible ASCII"
-	case !isNamespace(token.Namespace):
+	case !limits.IsNamespace(token.Namespace):
 		return "the namespace is not 1 to 255 bytes without NUL"
 	case token.Role <= Role_ROLE_NONE || token.Role > Role_GATEWAY:
 		return "the token has no role"
-	case token.Service != "" && (token.Role != Role_GATEWAY || !isKey(token.Service) || strings.Contains(token.Service, "/")):
+	case token.Service != "" && (token.Role != Role_GATEWAY || !limits.IsKey(token.Service) || strings.Contains(token.Service, "/")):
 		return "the service is not a name without a slash, or the token is not a gateway's"
 	}
 	return ""

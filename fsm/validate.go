@@ -5,20 +5,17 @@ import (
 	"cmp"
 	"slices"
 	"strings"
+	"time"
+
+	"github.com/onced/onced/internal/limits"
 )
 
-// The limits of what a command may contain. Lengths are in bytes, times in milliseconds.
+// The limits of what a command may contain, besides those of package limits. Lengths are in bytes, times in milliseconds.
 const (
-	maxName       = 255
-	maxResourceID = 64
-	maxNodeID     = 64
-	MaxUniques    = 64        // unique values of one create
-	maxFence      = 1<<53 - 1 // the largest number that every JSON parser reads exactly
+	MaxUniques = 64 // unique values of one create
 
-	minLease = 100
-	maxLease = 60 * 60 * 1000
-	minTTL   = 1000
-	maxTTL   = 720 * 60 * 60 * 1000
+	minLease, maxLease = int64(limits.MinLease / time.Millisecond), int64(limits.MaxLease / time.Millisecond)
+	minTTL, maxTTL     = int64(limits.MinTTL / time.Millisecond), int64(limits.MaxTTL / time.Millisecond)
 
 	maxTokenTTL = 100 * 366 * 24 * 60 * 60 * 1000
 
@@ -87,9 +84,9 @@ func (c *Command) invalid() string {
 
 func (c *Command) invalidName() string {
 	switch {
-	case !isNamespace(c.Namespace):
+	case !limits.IsNamespace(c.Namespace):
 		return "the namespace is not 1 to 255 bytes without NUL"
-	case !isKey(c.Key):
+	case !limits.IsKey(c.Key):
 		return "the key is not 1 to 255 bytes of visible ASCII"
 	}
 	return ""
@@ -101,7 +98,7 @@ func (c *Command) invalidClaim() string {
 		return "a claim is of the key API or the gateway"
 	case c.Lease < minLease || c.Lease > maxLease:
 		return "the lease is not 100 ms to 1 h"
-	case len(c.AttemptId) > maxName:
+	case len(c.AttemptId) > limits.MaxKey:
 		return "the attempt id is longer than 255 bytes"
 	case c.Same != nil && len(c.Same.Purchase) != digestSize && len(c.Same.Purchase) != 0: // a hash of what is bought, if known (same.go)
 		return "the purchase is not 32 bytes"
@@ -113,17 +110,19 @@ func (c *Command) invalidClaim() string {
 	return c.invalidCommon()
 }
 
-func tooLongToRepeat(h *Header) bool { return len(h.Name) > maxName || len(h.Value) > MaxRepeatedValue }
+func tooLongToRepeat(h *Header) bool {
+	return len(h.Name) > limits.MaxKey || len(h.Value) > MaxRepeatedValue
+}
 
 // invalidCommon checks what CLAIM, CREATE and CANCEL have in common. The former fingerprint and
 // namespace are those that an older release gives the same request.
 func (c *Command) invalidCommon() string {
 	switch {
-	case len(c.Fingerprint) > maxName, len(c.FormerFingerprint) > maxName:
+	case len(c.Fingerprint) > limits.MaxKey, len(c.FormerFingerprint) > limits.MaxKey:
 		return "the fingerprint is longer than 255 bytes"
 	case c.Ttl < minTTL || c.Ttl > maxTTL:
 		return "the ttl is not 1 s to 720 h"
-	case c.FormerNamespace != "" && !isNamespace(c.FormerNamespace):
+	case c.FormerNamespace != "" && !limits.IsNamespace(c.FormerNamespace):
 		return "the former namespace is not 1 to 255 bytes without NUL"
 	case c.Subject != nil && (len(c.Subject.Id) != SubjectSize || len(c.Subject.Caller) > SubjectSize || len(c.Subject.Earlier) > 0): // only records have Earlier (subject.go)
 		return "the subject is not an id of 16 bytes"
@@ -147,7 +146,7 @@ func (c *Command) invalidCreate() string {
 
 func (c *Command) invalidResource() string {
 	switch {
-	case !isNamespace(c.Namespace):
+	case !limits.IsNamespace(c.Namespace):
 		return "the namespace is not 1 to 255 bytes without NUL"
 	case !isResourceID(c.ResourceId):
 		return "the resource id is not 1 to 64 letters, digits, '-' or '_'"
@@ -175,7 +174,7 @@ func (s *UniqueStep) invalid() string {
 		return "a step goes forward from a cursor"
 	}
 	for _, r := range s.Resources {
-		if !isNamespace(r.Namespace) || !isResourceID(r.Id) || slices.ContainsFunc(r.Values, func(v []byte) bool { return len(v) != digestSize }) {
+		if !limits.IsNamespace(r.Namespace) || !isResourceID(r.Id) || slices.ContainsFunc(r.Values, func(v []byte) bool { return len(v) != digestSize }) {
 			return "a resource of a step has a namespace, an id, and values of 32 bytes"
 		}
 	}
@@ -185,7 +184,7 @@ func (s *UniqueStep) invalid() string {
 // invalidWrite checks the commands that change a record after its claim (write.go).
 func (c *Command) invalidWrite() string {
 	switch {
-	case c.Fence > maxFence:
+	case c.Fence > limits.MaxFence:
 		return "the fence is not below 2^53"
 	case c.Kind == Kind_RENEW && c.Lease != 0 && (c.Lease < minLease || c.Lease > maxLease):
 		return "the lease is not 100 ms to 1 h"
@@ -222,7 +221,7 @@ func (r *Response) invalid() string {
 }
 
 func (c *Command) invalidBind() string {
-	if len(c.ClusterId) == 0 || len(c.ClusterId) > maxName {
+	if len(c.ClusterId) == 0 || len(c.ClusterId) > limits.MaxKey {
 		return "the cluster id is not 1 to 255 bytes"
 	}
 	if len(c.Nodes) == 0 {
@@ -243,9 +242,9 @@ func (c *Command) invalidBind() string {
 
 func (n *Node) invalid() string {
 	switch {
-	case n.Id == "" || len(n.Id) > maxNodeID:
+	case n.Id == "" || len(n.Id) > limits.MaxName:
 		return "a node's id is not 1 to 64 bytes"
-	case n.RaftAddr == "" || len(n.RaftAddr) > maxName:
+	case n.RaftAddr == "" || len(n.RaftAddr) > limits.MaxKey:
 		return "a node's address is not 1 to 255 bytes"
 	case len(n.Incarnation) != incarnationSize:
 		return "a node's incarnation is not 16 bytes"
@@ -253,22 +252,10 @@ func (n *Node) invalid() string {
 	return ""
 }
 
-func isNamespace(s string) bool {
-	return s != "" && len(s) <= maxName && strings.IndexByte(s, 0) < 0
-}
-
 func isFieldName(s string) bool { return s != "" && strings.IndexByte(s, 0) < 0 }
 
-func isKey(s string) bool {
-	notVisible := func(r rune) bool { return r < 0x21 || r > 0x7e }
-	return s != "" && len(s) <= maxName && !strings.ContainsFunc(s, notVisible)
-}
-
 // isResourceID accepts characters that need no escaping in a path or in JSON.
-func isResourceID(s string) bool {
-	const allowed = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_"
-	return s != "" && len(s) <= maxResourceID && strings.Trim(s, allowed) == ""
-}
+func isResourceID(s string) bool { return limits.IsName(s) && !strings.Contains(s, ".") }
 
 // truncated returns x with texts of at most maxText bytes.
 func (x *Origin) truncated() *Origin {

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/protocol"
+	"github.com/onced/onced/internal/limits"
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
@@ -52,7 +52,7 @@ func TestATokenWithALongNamespaceIsRefusedInWords(t *testing.T) {
 		g := startRig(t, 1, services("payments"))
 		text := fsm.TokenText("long", "1")
 		o, _, err := g.nodes[0].ChangeToken(t.Context(), &fsm.Command{Kind: fsm.Kind_CREATE_TOKEN, Token: &fsm.Token{
-			Id: "long", Name: "long", Namespace: strings.Repeat("n", protocol.MaxKey), Role: fsm.Role_CLIENT, Secrets: []*fsm.Secret{{Digest: fsm.SecretDigest(text)}},
+			Id: "long", Name: "long", Namespace: strings.Repeat("n", limits.MaxKey), Role: fsm.Role_CLIENT, Secrets: []*fsm.Secret{{Digest: fsm.SecretDigest(text)}},
 		}})
 		if err != nil || o.Code != fsm.Code_OK {
 			t.Fatal(o, err)
@@ -77,10 +77,10 @@ func TestARequestMayPassTheGatewaysOfTwoServices(t *testing.T) {
 
 func TestNamesOfServices(t *testing.T) {
 	for name, want := range map[string]bool{
-		"payments": true, "a": true, "Pay_ments-2.eu": true, strings.Repeat("a", protocol.MaxService): true,
-		"": false, strings.Repeat("a", protocol.MaxService+1): false, "a/b": false, "a b": false, "header:x": false, "zahlungsströme": false,
+		"payments": true, "a": true, "Pay_ments-2.eu": true, strings.Repeat("a", limits.MaxName): true,
+		"": false, strings.Repeat("a", limits.MaxName+1): false, "a/b": false, "a b": false, "header:x": false, "zahlungsströme": false,
 	} {
-		if protocol.IsService(name) != want {
+		if limits.IsName(name) != want {
 			t.Errorf("%q: %v", name, !want)
 		}
 	}

@@ -17,6 +17,7 @@ import (
 	"syscall"
 
 	"github.com/onced/onced/internal/durable"
+	"github.com/onced/onced/internal/limits"
 )
 
 const (
@@ -91,8 +92,8 @@ func NewDir(name, nodeID string, saved []byte, keep Keeper) (*Dir, error) {
 // is created, and an empty one gets a new identity. OpenDir fails at once if another process uses
 // the directory, or if it belongs to another node.
 func OpenDir(path, nodeID string) (*Dir, error) {
-	if !ValidID(nodeID) {
-		return nil, fmt.Errorf("open data directory %s: node id %q is not 1 to %d of A-Z a-z 0-9 . _ -", path, nodeID, maxID)
+	if !limits.IsName(nodeID) {
+		return nil, fmt.Errorf("open data directory %s: node id %q is not 1 to %d of A-Z a-z 0-9 . _ -", path, nodeID, limits.MaxName)
 	}
 	if err := makePrivate(path); err != nil {
 		return nil, fmt.Errorf("open data directory %s: %w", path, err)
@@ -268,7 +269,7 @@ func parseIdentity(data []byte) (id identity, err error) {
 	switch {
 	case id.Version != identityVersion:
 		return identity{}, fmt.Errorf("it has version %d, this program knows %d", id.Version, identityVersion)
-	case !ValidID(id.NodeID):
+	case !limits.IsName(id.NodeID):
 		return identity{}, fmt.Errorf("%q is not a node id", id.NodeID)
 	case id.Incarnation == tag{}:
 		return identity{}, errors.New("it has no incarnation")

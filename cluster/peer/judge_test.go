@@ -3,6 +3,8 @@ package peer
 import (
 	"strings"
 	"testing"
+
+	"github.com/onced/onced/internal/limits"
 )
 
 // In the tests of judge, n1 accepts and n2 dials.
@@ -178,7 +180,7 @@ func wantVerdict(t *testing.T, got verdict, want Code) {
 }
 
 func TestReasonsOfTheLongestNamesFit(t *testing.T) {
-	id, addr := strings.Repeat("x", maxID), strings.Repeat("y", maxAddr-2)+":1"
+	id, addr := strings.Repeat("x", limits.MaxName), strings.Repeat("y", maxAddr-2)+":1"
 	l := local{id: id + "a", addr: addr, incarnation: inc1, joinAddr: addr, roster: roster{Cluster: tag{1}, Nodes: []node{{id, addr, inc2}}}}
 	for _, v := range []verdict{
 		judge(l, preface{Purpose: forRaft, ID: id, WantIncarnation: wiped}),

@@ -21,6 +21,7 @@ import (
 	"strings"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/limits"
 )
 
 // Peer is one node of the list of peers (--peers), from which a new cluster is formed.
@@ -79,7 +80,6 @@ type roster struct {
 
 const (
 	maxNodes = 64
-	maxID    = 64  // bytes
 	maxAddr  = 262 // a DNS name, a colon and a port, and brackets
 )
 
@@ -156,8 +156,8 @@ func checkList(list []Peer) error {
 		return fmt.Errorf("%d peers are listed, more than %d", len(list), maxNodes)
 	}
 	for i, p := range list {
-		if !ValidID(p.ID) {
-			return fmt.Errorf("node id %q is not 1 to %d of A-Z a-z 0-9 . _ -", p.ID, maxID)
+		if !limits.IsName(p.ID) {
+			return fmt.Errorf("node id %q is not 1 to %d of A-Z a-z 0-9 . _ -", p.ID, limits.MaxName)
 		}
 		if !validAddr(p.Addr) {
 			return fmt.Errorf("address %q of %s is not host:port", p.Addr, p.ID)
@@ -169,13 +169,6 @@ func checkList(list []Peer) error {
 		}
 	}
 	return nil
-}
-
-const idBytes = "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._-"
-
-// ValidID reports whether id can be the id of a node.
-func ValidID(id string) bool {
-	return id != "" && len(id) <= maxID && strings.Trim(id, idBytes) == ""
 }
 
 func validAddr(addr string) bool {

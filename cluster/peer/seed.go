@@ -11,6 +11,7 @@ import (
 	"strings"
 
 	"github.com/onced/onced/internal/durable"
+	"github.com/onced/onced/internal/limits"
 )
 
 // `onced restore` fills the data directory of each node of a new cluster from a backup. The SHA-256
@@ -35,8 +36,8 @@ const (
 // belongs to no node, and CreateSeeded can be called again. If it fails, it removes all that it has
 // made.
 func CreateSeeded(path, nodeID, stateDir string, fill func(dir string) (seed [32]byte, err error)) error {
-	if !ValidID(nodeID) {
-		return fmt.Errorf("node id %q is not 1 to %d of A-Z a-z 0-9 . _ -", nodeID, maxID)
+	if !limits.IsName(nodeID) {
+		return fmt.Errorf("node id %q is not 1 to %d of A-Z a-z 0-9 . _ -", nodeID, limits.MaxName)
 	}
 	if err := checkUnused(path, stateDir); err != nil {
 		return err

@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"io"
 	"strings"
+
+	"github.com/onced/onced/internal/limits"
 )
 
 // A connection between two nodes begins with a frame from each side: the dialer's preface, and the
@@ -103,9 +105,9 @@ func readPreface(r io.Reader) (p preface, err error) {
 		return preface{}, errors.New("preface has the wrong length")
 	case purposes[p.Purpose] == "":
 		return preface{}, fmt.Errorf("preface has unknown %v", p.Purpose)
-	case !ValidID(p.ID) || p.Incarnation == tag{}:
+	case !limits.IsName(p.ID) || p.Incarnation == tag{}:
 		return preface{}, errors.New("preface does not say who dials")
-	case p.WantID != "" && !ValidID(p.WantID):
+	case p.WantID != "" && !limits.IsName(p.WantID):
 		return preface{}, errors.New("preface expects an invalid node id")
 	}
 	return p, nil
@@ -143,7 +145,7 @@ func readResponse(r io.Reader) (a response, err error) {
 	switch {
 	case c.short || len(a.Reason) > maxReason:
 		return response{}, errors.New("response has the wrong length")
-	case !ValidID(a.ID) || a.Incarnation == tag{}:
+	case !limits.IsName(a.ID) || a.Incarnation == tag{}:
 		return response{}, errors.New("response does not say who sent it")
 	case a.Reason != oneLine(a.Reason): // it will be logged, and the acceptor must not control the log
 		return response{}, errors.New("response has a reason that is not text")
@@ -221,7 +223,7 @@ func parseHello(data []byte) (h hello, err error) {
 	if err := decodeStrictly(data, &h); err != nil {
 		return hello{}, err
 	}
-	if !ValidID(h.NodeID) || h.Incarnation == (tag{}) {
+	if !limits.IsName(h.NodeID) || h.Incarnation == (tag{}) {
 		return hello{}, errors.New("hello does not say who sent it")
 	}
 	if !validSeed(h.Seed) {

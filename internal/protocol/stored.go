@@ -3,6 +3,8 @@ package protocol
 import (
 	"crypto/sha256"
 	"encoding/base64"
+
+	"github.com/onced/onced/internal/limits"
 )
 
 // The cluster usually stores a key as the client sent it. This file has the exceptions:
@@ -18,7 +20,7 @@ func MiddlewareKey(namespace, key string) string {
 }
 
 func middlewareSuffix(key string) string {
-	if base64HashLength+1+len(key) <= MaxKey {
+	if base64HashLength+1+len(key) <= limits.MaxKey {
 		return "." + key
 	}
 	return "#" + base64Hash(key)

@@ -9,12 +9,14 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/cmd/onced/internal/console"
+	"github.com/onced/onced/internal/limits"
 )
 
 // This file has `onced key list --blocked` and `onced key resolve-many`. A key is blocked if the
@@ -110,7 +112,7 @@ func (c *keyResolveManyCmd) Run(s *console.Session) error {
 
 // choose returns the blocked keys that the flags select, the oldest first.
 func (c *keyResolveManyCmd) choose(s *console.Session, now time.Time) (keys []api.Record, err error) {
-	query := url.Values{"state": {"blocked"}, "all_namespaces": {"true"}, "limit": {"1000"}}
+	query := url.Values{"state": {"blocked"}, "all_namespaces": {"true"}, "limit": {strconv.Itoa(limits.MaxPage)}}
 	for more := true; more; {
 		var page blockedPage
 		if err := c.call(s.Ctx, http.MethodGet, "/v1/keys", query, nil, &page); err != nil {

@@ -11,6 +11,7 @@ import (
 	"github.com/onced/onced/client"
 	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/cmd/onced/internal/importer"
+	"github.com/onced/onced/internal/limits"
 )
 
 type resourceImportCmd struct {
@@ -31,7 +32,7 @@ func (c *resourceImportCmd) Run(s *console.Session) error {
 	}
 	var ttl time.Duration
 	if c.TTL != nil {
-		if ttl = *c.TTL; !importer.IsTTL(ttl) {
+		if ttl = *c.TTL; !limits.IsTTL(ttl) {
 			return fmt.Errorf("--ttl %v is out of range: use 1s to 30d", ttl)
 		}
 	}

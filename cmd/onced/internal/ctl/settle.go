@@ -14,6 +14,7 @@ import (
 	"github.com/onced/onced/gateway"
 	"github.com/onced/onced/gateway/settlecheck"
 	"github.com/onced/onced/internal/input"
+	"github.com/onced/onced/internal/limits"
 )
 
 // SettleCmd has the commands for developers of a service. If a request gets no response, its outcome
@@ -49,7 +50,7 @@ func (c *settleCheckCmd) Run(s *console.Session) error {
 
 // config checks the flags, and reads the files that they name.
 func (c *settleCheckCmd) config(s *console.Session) (*settlecheck.Config, error) {
-	cfg := &settlecheck.Config{Explain: askError, Method: c.Method, NotRecorded: c.NotRecorded, MaxBody: console.MaxBody, Wait: c.Wait}
+	cfg := &settlecheck.Config{Explain: askError, Method: c.Method, NotRecorded: c.NotRecorded, MaxBody: limits.MaxBody, Wait: c.Wait}
 	var err error
 	if cfg.OutcomeURL, err = url.Parse(c.URL); err != nil || cfg.OutcomeURL.Host == "" || cfg.OutcomeURL.Scheme != "http" && cfg.OutcomeURL.Scheme != "https" {
 		return nil, fmt.Errorf("%q is not the URL of a service, such as http://127.0.0.1:9900/charges/outcome", input.WithoutPassword(c.URL))

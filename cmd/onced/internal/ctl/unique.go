@@ -7,12 +7,14 @@ import (
 	"net/http"
 	"net/url"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/internal/holder"
+	"github.com/onced/onced/internal/limits"
 )
 
 // UniqueCmd is `onced unique`. `onced status` lists the fields.
@@ -172,7 +174,7 @@ type uniqueDuplicatesCmd struct{ oneField }
 
 // Run fails while the field is built, so that no script takes a part of the list for the whole.
 func (c *uniqueDuplicatesCmd) Run(s *console.Session) error {
-	query, complete := url.Values{"limit": {"1000"}}, true
+	query, complete := url.Values{"limit": {strconv.Itoa(limits.MaxPage)}}, true
 	for printed := 0; ; {
 		var page api.DuplicatePage
 		if err := c.ask(s, http.MethodGet, c.path()+"/duplicates", query, nil, &page); err != nil && printed > 0 {
