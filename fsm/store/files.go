@@ -3,6 +3,7 @@
 package store
 
 import (
+	"bufio"
 	"errors"
 	"io"
 	"os"
@@ -72,4 +73,27 @@ func (fs markerFS) syncBeforeMarker(name string) error {
 		return err
 	}
 	return errors.Join(dir.Sync(), dir.Close())
+}
+
+// bufferedFile collects what Pebble writes to an SSTable. Pebble would make a system call for each block of 8 KiB,
+// which takes the kernel much more CPU time than a few large writes.
+type bufferedFile struct {
+	vfs.File
+	buffer *bufio.Writer
+}
+
+func newBufferedFile(f vfs.File) bufferedFile {
+	return bufferedFile{f, bufio.NewWriterSize(f, 256<<10)}
+}
+
+func (f bufferedFile) Write(p []byte) (int, error) { return f.buffer.Write(p) }
+func (f bufferedFile) Sync() error                 { return errors.Join(f.buffer.Flush(), f.File.Sync()) }
+func (f bufferedFile) SyncData() error             { return errors.Join(f.buffer.Flush(), f.File.SyncData()) }
+func (f bufferedFile) Close() error                { return errors.Join(f.buffer.Flush(), f.File.Close()) }
+
+func (f bufferedFile) SyncTo(length int64) (fullSync bool, err error) {
+	if err := f.buffer.Flush(); err != nil {
+		return false, err
+	}
+	return f.File.SyncTo(length)
 }
