@@ -115,6 +115,9 @@ func (w *pebbleBatch) write(b *pebble.Batch, writes map[string][]byte) error {
 // writeKey writes a key, or deletes it if value is nil.
 func (w *pebbleBatch) writeKey(b *pebble.Batch, key string, value []byte, c *changes) error {
 	if w.key = append(w.key[:0], key...); !inGeneration(w.key) {
+		if value == nil {
+			w.splitter.noteDeleted(key)
+		}
 		return writeTo(b, nil, key, value)
 	}
 	at, err := w.locate(w.key)

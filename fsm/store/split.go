@@ -4,11 +4,12 @@ package store
 
 import (
 	"bytes"
+	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// splitTables makes Pebble end a file where a generation or a table ends. A table is all keys with
+// splitter makes Pebble end a file where a generation or a table ends. A table is all keys with
 // the same first byte.
 //
 // New keys often sort after all others of their table: in the index of expiry times, the newest
@@ -18,8 +19,25 @@ import (
 //
 // A generation's first table gets files of its own. It has the resources (fsm/store.go), which outlive their
 // keys. In shared files, the compaction that drops expired keys would rewrite the resources too.
-func splitTables(from []byte) (policy pebble.SpanPolicy, until []byte, err error) {
-	switch {
+//
+// The index of expiry times loses keys at its start, and gains them at its end. One file with both would overlap
+// the whole index, and its compaction would rewrite all of it. So a file also ends after the last deleted key.
+type splitter struct {
+	lastDeleted atomic.Pointer[string] // the highest key in no generation that was deleted since the last flush, or nil
+}
+
+// noteDeleted is called by the only writer.
+func (s *splitter) noteDeleted(key string) {
+	if last := s.lastDeleted.Load(); last == nil || *last < key {
+		s.lastDeleted.Store(new(key))
+	}
+}
+
+func (s *splitter) noteFlushed(pebble.FlushInfo) { s.lastDeleted.Store(nil) }
+
+// split is a pebble.SpanPolicyFunc: it returns where the file that begins with from must end.
+func (s *splitter) split(from []byte) (policy pebble.SpanPolicy, until []byte, err error) {
+	switch deleted := s.lastDeleted.Load(); {
 	case len(from) == 0 || from[0] == 0xff: // no table comes after 0xff
 		return policy, nil, nil
 	case from[0] == tableGeneration && len(from) >= prefixSize:
@@ -27,6 +45,8 @@ func splitTables(from []byte) (policy pebble.SpanPolicy, until []byte, err error
 			return policy, end, nil
 		}
 		return policy, generationPrefix(tableGeneration, generationNumber(from)+1), nil
+	case deleted != nil && (*deleted)[0] == from[0] && *deleted >= string(from):
+		return policy, append([]byte(*deleted), 0), nil
 	}
 	return policy, []byte{from[0] + 1}, nil
 }
