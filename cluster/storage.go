@@ -43,9 +43,8 @@ func (s *storage) open(stateOptions state.Options, logOptions logstore.Options, 
 		return err
 	}
 	s.opened = append(s.opened, s.state)
-	logOptions.NeededFrom = func() (uint64, bool) {
-		return neededIfRoom(s.state.NeededFrom, platform.DiskFree(), stateOptions.Log)
-	}
+	retention := retention{neededFrom: s.state.NeededFrom, log: stateOptions.Log}
+	logOptions.NeededFrom = func() (uint64, bool) { return retention.keepFrom(s.logs.Appended(), platform.DiskFree()) }
 	if s.logs, err = platform.Log(logOptions); err != nil {
 		return err
 	}
