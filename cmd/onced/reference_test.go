@@ -17,7 +17,7 @@ import (
 
 var update = flag.Bool("update", false, "write the tables of docs/reference.md")
 
-// TestTheReferenceIsComplete compares the tables of settings and of errors in docs/reference.md with the binary's.
+// TestTheReferenceIsComplete compares the tables of settings, metrics and errors in docs/reference.md with the binary's.
 // "go test ./cmd/onced -run Reference -update" writes them.
 func TestTheReferenceIsComplete(t *testing.T) {
 	const name = "../../docs/reference.md"
@@ -27,7 +27,7 @@ func TestTheReferenceIsComplete(t *testing.T) {
 	}
 	page := string(text)
 	tables := settingTables(t)
-	tables["errors"] = errorTable()
+	tables["metrics"], tables["errors"] = metricTable(t), errorTable()
 	for place, want := range tables {
 		before, rest, _ := strings.Cut(page, "<!-- "+place+" -->\n")
 		there, after, found := strings.Cut(rest, "<!-- end of "+place+" -->\n")
@@ -91,8 +91,12 @@ func settingRow(f *kong.Flag) string {
 	default:
 		byDefault = "not set"
 	}
-	meaning = regexp.MustCompile(`--[a-z][a-z-]+|[\w.-]*\*[\w.*]*|/orders/\{[^ ]*[}e]`).ReplaceAllString(meaning, "`$0`")
-	return fmt.Sprintf("| `%s` | %s | %s |\n", f.Name, byDefault, meaning)
+	return fmt.Sprintf("| `%s` | %s | %s |\n", f.Name, byDefault, inMarkdown(meaning))
+}
+
+// inMarkdown marks the flags and patterns in a help text as code.
+func inMarkdown(help string) string {
+	return regexp.MustCompile(`--[a-z][a-z-]+|[\w.-]*\*[\w.*]*|/orders/\{[^ ]*[}e]`).ReplaceAllString(help, "`$0`")
 }
 
 // errorTable returns a row for each problem in the catalogue.
