@@ -31,7 +31,7 @@ func newMetrics(to prometheus.Registerer) *metrics {
 			Buckets: prometheus.ExponentialBuckets(0.00025, 2, 18),
 		}, []string{"route"}),
 		claims: in.NewCounterVec(prometheus.CounterOpts{
-			Name: "onced_claims_total", Help: "Claims and creates, by surface and outcome.",
+			Name: "onced_claims_total", Help: "Claims and creates, by API (keys, create or gateway) and outcome. A built-in gateway's claims are not counted.",
 		}, []string{"surface", "outcome"}),
 		anonymous: in.NewCounter(prometheus.CounterOpts{
 			Name: "onced_anonymous_requests_total", Help: "Unauthenticated requests that were given operator rights.",

@@ -55,10 +55,10 @@ func newMetrics() *metrics {
 	m.replicateSeconds = histogram("replicate_seconds", "Round-trip time of replicating log entries to a follower, including its disk write.", durationBuckets)
 	m.applySeconds = histogram("apply_seconds", "Time to apply one batch of log entries.", durationBuckets)
 	m.localReplays = counter("local_replays_total", "Requests served from this node's applied state, without a commit.")
-	m.leaderChanges = counter("leader_changes_total", "Leader changes seen by this node.")
+	m.leaderChanges = counter("leader_changes_total", "Leader changes seen by this node. Losing the leader counts as one.")
 	m.expired = counter("expired_total", "Records and leases expired by log entries that this node proposed.")
 	m.samePurchases = register.NewCounterVec(prometheus.CounterOpts{
-		Namespace: "onced", Name: "same_requests_total", Help: "Duplicate purchases under another key, and requests that could not be checked for duplicates, by gateway route.",
+		Namespace: "onced", Name: "same_requests_total", Help: "Duplicate purchases under another key (refused, warned or allowed), and requests that could not be checked (not-compared).",
 	}, []string{"route", "result"})
 	for _, result := range []string{"refused", "warned", "allowed", "not-compared"} {
 		m.samePurchases.WithLabelValues("", result) // from 0, so that Prometheus sees the first one as an increase
@@ -87,9 +87,9 @@ func (n *Node) registerGauges() {
 		register.NewGaugeFunc(prometheus.GaugeOpts{Namespace: "onced", Name: name, Help: help, ConstLabels: labels}, read)
 	}
 	gauge("applied_index", "Index of the last log entry applied here.", nil, func() float64 { return float64(n.state.Applied()) })
-	gauge("applied_lag", "Log entries that the leader has applied and this node has not.", nil, func() float64 { return float64(n.ready.lag()) })
+	gauge("applied_lag", "Log entries that the leader has applied and this node has not. It does not rise without contact with a leader.", nil, func() float64 { return float64(n.ready.lag()) })
 	gauge("is_leader", "1 on the leader.", nil, func() float64 { return bit(n.Leadership().Leader == n.cfg.NodeID) })
-	gauge("raft_term", "Current term.", nil, func() float64 { return float64(n.Leadership().Term) })
+	gauge("raft_term", "Current Raft term.", nil, func() float64 { return float64(n.Leadership().Term) })
 	gauge("ready", "1 while the node is ready.", nil, func() float64 { return bit(n.Ready() == nil) })
 	gauge("overloaded", "1 while this node is overloaded, and refuses the new keys that it cannot store soon.", nil, func() float64 { return bit(n.newKeys.Overloaded()) })
 	register.NewCounterFunc(prometheus.CounterOpts{
@@ -114,8 +114,8 @@ func (n *Node) registerGauges() {
 		}
 		return math.NaN()
 	})
-	gauge("store_bytes", "Bytes of the state on disk.", nil, func() float64 { return float64(n.state.Size()) })
-	gauge("store_limit_bytes", "Size of the state at which this node refuses new keys (--max-store); 0 for no limit.", nil, func() float64 { return float64(n.cfg.MaxStore) })
+	gauge("store_bytes", "Size of the store on disk.", nil, func() float64 { return float64(n.state.Size()) })
+	gauge("store_limit_bytes", "Size of the store at which this node refuses new keys (--max-store); 0 for no limit.", nil, func() float64 { return float64(n.cfg.MaxStore) })
 	gauge("store_damaged", "1 if this node has found damage in its store.", nil, func() float64 { return bit(n.state.FoundDamage()) })
 	gauge("last_backup_timestamp_seconds", "When a backup was last reported to this node as stored; 0 if none was since it started.", nil, func() float64 {
 		if at := n.lastBackup.Load(); at != 0 {
@@ -123,23 +123,23 @@ func (n *Node) registerGauges() {
 		}
 		return 0
 	})
-	gauge("store_compactions", "Compactions of the state that have ended since it was opened.", nil, func() float64 { return float64(n.state.Compactions()) })
-	gauge("snapshot_installs", "Snapshots installed from the leader since the start.", nil, func() float64 { return float64(n.state.Installs()) })
+	gauge("store_compactions", "Compactions of the store that have ended since it was opened.", nil, func() float64 { return float64(n.state.Compactions()) })
+	gauge("snapshot_installs", "Snapshots installed from the leader since the start. If it keeps rising, the node fails to catch up.", nil, func() float64 { return float64(n.state.Installs()) })
 	gauge("log_first_index", "First log entry that is kept: a node that lags by more is sent a snapshot.", nil, func() float64 {
 		first, _ := n.storage.logs.FirstIndex() // the log store reports an error where it reads entries
 		return float64(first)
 	})
-	gauge("log_write_stalled_seconds", "How long the current Raft log write has been stalled.", nil, func() float64 { return n.storage.logs.Stalled().Seconds() })
-	gauge("records", "Records by state.", prometheus.Labels{"state": "claimed"}, func() float64 { return float64(n.state.Meta().Claimed) })
-	gauge("records", "Records by state.", prometheus.Labels{"state": "completed"}, func() float64 { return float64(n.state.Meta().Completed) })
-	gauge("records", "Records by state.", prometheus.Labels{"state": "unknown"}, func() float64 { return float64(n.state.Meta().Unknown) })
+	gauge("log_write_stalled_seconds", "How long the current Raft log write has been stalled. At 10 s, the node exits.", nil, func() float64 { return n.storage.logs.Stalled().Seconds() })
+	gauge("records", "Stored keys: claimed, completed or unknown.", prometheus.Labels{"state": "claimed"}, func() float64 { return float64(n.state.Meta().Claimed) })
+	gauge("records", "Stored keys: claimed, completed or unknown.", prometheus.Labels{"state": "completed"}, func() float64 { return float64(n.state.Meta().Completed) })
+	gauge("records", "Stored keys: claimed, completed or unknown.", prometheus.Labels{"state": "unknown"}, func() float64 { return float64(n.state.Meta().Unknown) })
 	gauge("keys_blocked", "Blocked keys: their outcome is unknown, and retries are refused until they are resolved. NaN during an upgrade from a release that does not list them.", nil, func() float64 {
 		if meta := n.state.Meta(); meta.ListsBlocked() {
 			return float64(meta.Blocked)
 		}
 		return math.NaN()
 	})
-	gauge("resources", "Resources.", nil, func() float64 { return float64(n.state.Meta().Resources) })
+	gauge("resources", "Stored resources.", nil, func() float64 { return float64(n.state.Meta().Resources) })
 }
 
 // listMetrics is the prometheus.Collector for gateways, tokens and unique fields, whose series come and go.
