@@ -3,7 +3,7 @@
 //
 //	length  4 bytes, big endian, of what follows
 //	kind    1 byte
-//	id      8 bytes, chosen by the asking side, repeated in the answer
+//	id      8 bytes, chosen by the asking side, repeated in the response
 //	payload the rest
 package frames
 

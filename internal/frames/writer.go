@@ -9,15 +9,15 @@ import (
 
 // Writer sends frames from a goroutine of its own, so that no caller waits for a peer that does not
 // read. Frames that are queued during a write are sent together by the next one. Before each write
-// it yields to other goroutines, which may queue more. If one log entry answers 20 requests, most
-// of the answers then share a write.
+// it yields to other goroutines, which may queue more. If one log entry ends 20 requests, most
+// of the responses then share a write.
 type Writer struct {
 	conn io.WriteCloser
 	wake chan struct{} // depth 1: there is something in buf. It is closed by Stop.
 	done chan struct{} // closed when the goroutine has ended
 
 	mu      sync.Mutex
-	room    sync.Cond // buf was emptied, or stopped was set
+	emptied sync.Cond // buf was emptied, or stopped was set
 	buf     []byte
 	stopped bool
 }
@@ -25,7 +25,7 @@ type Writer struct {
 // NewWriter returns a Writer for conn. If a write fails, it closes conn. Call Stop after use.
 func NewWriter(conn io.WriteCloser) *Writer {
 	w := &Writer{conn: conn, wake: make(chan struct{}, 1), done: make(chan struct{})}
-	w.room.L = &w.mu
+	w.emptied.L = &w.mu
 	go w.run()
 	return w
 }
@@ -55,12 +55,12 @@ func (w *Writer) SendWithin(limit int, kind Kind, id uint64, payload []byte) err
 	return w.sendLocked(limit, kind, id, payload)
 }
 
-// SendWhenRoom is like SendWithin, but waits while too many bytes are queued.
-func (w *Writer) SendWhenRoom(limit int, kind Kind, id uint64, payload []byte) error {
+// SendOrWait is like SendWithin, but waits while too many bytes are queued.
+func (w *Writer) SendOrWait(limit int, kind Kind, id uint64, payload []byte) error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for len(w.buf) > limit && !w.stopped {
-		w.room.Wait()
+		w.emptied.Wait()
 	}
 	return w.sendLocked(limit, kind, id, payload)
 }
@@ -94,7 +94,7 @@ func (w *Writer) fail() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.stopped = true
-	w.room.Broadcast()
+	w.emptied.Broadcast()
 }
 
 func (w *Writer) run() {
@@ -104,7 +104,7 @@ func (w *Writer) run() {
 		runtime.Gosched() // other goroutines may queue more frames
 		w.mu.Lock()
 		w.buf, out = out[:0], w.buf
-		w.room.Broadcast()
+		w.emptied.Broadcast()
 		w.mu.Unlock()
 		if _, err := w.conn.Write(out); err != nil {
 			w.fail() // its reader notices, and calls Stop

@@ -55,7 +55,7 @@ func (l *Limiter[K]) InFlight() int {
 const (
 	// IdleTimeout and WriteTimeout limit the connections of clients.
 	IdleTimeout, WriteTimeout = protocol.IdleTimeout, protocol.WriteTimeout
-	// Piece is how much of an answer is written at once.
+	// Piece is how much of a response is written at once.
 	Piece = 32 << 10
 )
 

@@ -43,8 +43,8 @@ const (
 )
 
 // limitListener is like netutil.LimitListener, but its connections keep the method CloseWrite.
-// net/http needs that to end an answer while the client still sends, or the client could lose the
-// answer. httputil.ReverseProxy needs it to half-close an upgraded connection.
+// net/http needs that to end a response while the client still sends, or the client could lose the
+// response. httputil.ReverseProxy needs it to half-close an upgraded connection.
 type limitListener struct {
 	net.Listener
 	secure    SecurePort
@@ -128,7 +128,7 @@ type secureConn struct {
 }
 
 // handshake runs the TLS handshake. If the port only accepts TLS, and the client speaks plain text,
-// it answers that the client must use https.
+// it responds that the client must use https.
 func (c *secureConn) handshake() error {
 	if stateOf(c.client.tcp).closed && firstByte(c.client.tcp) == cert.RecordHandshake { // this client can never finish it
 		return io.EOF
@@ -138,7 +138,7 @@ func (c *secureConn) handshake() error {
 	if errors.Is(err, cert.ErrPlain) {
 		_ = c.SetDeadline(time.Now().Add(closeTimeout))
 		_, _ = c.Write(protocol.BadRequest.With("this port speaks TLS: use https://").Whole())
-		_, _ = io.CopyN(io.Discard, c.Conn, 64<<10) // closing it with unread bytes would reset the connection, and lose the answer
+		_, _ = io.CopyN(io.Discard, c.Conn, 64<<10) // closing it with unread bytes would reset the connection, and lose the response
 	}
 	_ = c.SetDeadline(time.Time{})
 	return err
@@ -152,7 +152,7 @@ func (c *secureConn) ConnectionState() tls.ConnectionState {
 }
 
 // Read reads from the client. If the handshake has failed, it returns io.EOF. After that, net/http
-// closes the connection without an answer.
+// closes the connection without a response.
 func (c *secureConn) Read(b []byte) (int, error) {
 	if c.handshakeOnce() != nil {
 		return 0, io.EOF

@@ -89,7 +89,7 @@ func Traced(log *slog.Logger, r *http.Request) *slog.Logger {
 }
 
 // Panicked logs the stack if cause, the result of recover, is a panic, and reports whether it is.
-// If part of the answer was sent, or cause is http.ErrAbortHandler, it panics to end the connection.
+// If part of the response was sent, or cause is http.ErrAbortHandler, it panics to end the connection.
 func Panicked(cause any, sent bool, log *slog.Logger, message string, r *http.Request, route string) bool {
 	if cause != nil && cause != http.ErrAbortHandler {
 		Traced(log, r).Error(message, "route", route, "method", r.Method, "panic", cause, "stack", string(debug.Stack()))

@@ -53,10 +53,10 @@ func secureAt(t *testing.T, migration bool) (addr string, trusted *tls.Config) {
 	return l.Addr().String(), &tls.Config{RootCAs: roots, ServerName: "127.0.0.1"}
 }
 
-// ask sends a request over conn and returns the answer.
+// ask sends a request over conn and returns the response.
 func ask(t *testing.T, conn net.Conn, request string) (status int, body string) {
 	t.Helper()
-	_, _ = io.WriteString(conn, request) // a client that is refused may get the answer before it has sent all
+	_, _ = io.WriteString(conn, request) // a client that is refused may get the response before it has sent all
 	res, err := http.ReadResponse(bufio.NewReader(conn), nil)
 	if err != nil {
 		t.Fatal(err)
@@ -71,7 +71,7 @@ func ask(t *testing.T, conn net.Conn, request string) (status int, body string) 
 
 const plainGet = "GET / HTTP/1.1\r\nHost: x\r\n\r\n"
 
-func TestASecurePortAnswersInWhatItIsAsked(t *testing.T) {
+func TestASecurePortRespondsInWhatItIsAsked(t *testing.T) {
 	for _, test := range []struct {
 		migration bool
 		status    int

@@ -11,8 +11,8 @@ import (
 )
 
 // JSONText returns b without a byte order mark (RFC 8259, section 8.1). If b is UTF-16, it returns a
-// mistake instead: words for the client, to follow a subject such as "the body".
-func JSONText(b []byte) (text []byte, mistake string) {
+// reason instead: words for the client, to follow a subject such as "the body".
+func JSONText(b []byte) (text []byte, reason string) {
 	// The first character of JSON is ASCII, so in UTF-16 it has a zero byte.
 	if bytes.HasPrefix(b, []byte("\xff\xfe")) || bytes.HasPrefix(b, []byte("\xfe\xff")) || bytes.IndexByte(b[:min(len(b), 2)], 0) >= 0 {
 		return nil, "is UTF-16: save it as UTF-8"

@@ -43,11 +43,11 @@ func NewParseBudget(size int64) *ParseBudget {
 	return &ParseBudget{medium: newParseQueue(max(size/4, 2*parseCost*mediumBody)), large: newParseQueue(size)}
 }
 
-// Do calls parse once there is room to parse a body of bodySize bytes. The wait has no timeout, so parse
+// Do calls parse once there is memory to parse a body of bodySize bytes. The wait has no timeout, so parse
 // must only compute, and must not call Do. Another budget must count whatever the caller holds meanwhile:
 // 600 callers that each wait with 1 MB hold 600 MB.
 func (b *ParseBudget) Do(bodySize int, parse func()) {
-	defer yield.After(bodySize) // last, when the room is free again
+	defer yield.After(bodySize) // last, when the memory is free again
 	if bodySize > SmallBody {
 		queue := b.large
 		if bodySize <= mediumBody {

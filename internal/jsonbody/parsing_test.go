@@ -36,7 +36,7 @@ func TestHowManyBodiesAreParsedAtOnce(t *testing.T) {
 }
 
 func TestABodyWaitsInOrderInTheQueueOfItsSize(t *testing.T) {
-	// With 32 MiB, the medium queue has room for two of M, and the large one for two of L.
+	// With 32 MiB, the medium queue holds two of M, and the large one for two of L.
 	sizes := map[rune]int{'s': SmallBody, 'm': SmallBody + 1, 'M': mediumBody, 'l': mediumBody + 1, 'L': 512 << 10, 'X': 8 << 20}
 	for _, c := range []struct {
 		name, arrivals string

@@ -23,13 +23,13 @@ type Client struct {
 
 	mu      sync.Mutex
 	lastID  uint64
-	pending map[uint64]chan []byte // unanswered requests by id; a nil channel if the caller has given up
-	waiting int                    // callers that wait for an answer; unlike pending, without those that gave up
+	pending map[uint64]chan []byte // requests without a response yet, by id; a nil channel if the caller has given up
+	waiting int                    // callers that wait for a response; unlike pending, without those that gave up
 	retired bool                   // it takes no new requests
 }
 
-// MaxAnswer is the size of the longest answer of a node, in bytes: that of a frame between nodes (cluster/rpc/frame.go).
-const MaxAnswer = 40 << 20
+// MaxResponse is the size of the longest response of a node, in bytes: that of a frame between nodes (cluster/rpc/frame.go).
+const MaxResponse = 40 << 20
 
 // ErrUnsent says that the link did not take a request: it is too long, too many are in flight, or
 // the link is retired. Send an HTTP request instead.
@@ -40,7 +40,7 @@ var ErrFull = fmt.Errorf("%w: too many are in flight", ErrUnsent)
 
 var errBroken = errors.New("the connection broke before the response")
 
-// NewClient returns a Client for conn, the body of an answer 101. Call Retire or Close after use.
+// NewClient returns a Client for conn, the body of a 101. Call Retire or Close after use.
 func NewClient(conn io.ReadWriteCloser) *Client {
 	open, end := context.WithCancel(context.Background())
 	context.AfterFunc(open, func() { conn.Close() })
@@ -53,7 +53,7 @@ func NewClient(conn io.ReadWriteCloser) *Client {
 	return c
 }
 
-// Do sends r, and waits for the answer. If ctx ends first, it cancels r. After any error but
+// Do sends r, and waits for the response. If ctx ends first, it cancels r. After any error but
 // ErrUnsent, the command may have run.
 func (c *Client) Do(ctx context.Context, r Request) (a Response, err error) {
 	size := headSize + len(r.Prefer) + len(r.Body)
@@ -89,9 +89,9 @@ func (c *Client) Check(ctx context.Context, timeout time.Duration) error {
 	return err
 }
 
-// call sends a frame, and waits for its answer until ctx ends or expired is closed.
+// call sends a frame, and waits for its response until ctx ends or expired is closed.
 func (c *Client) call(ctx context.Context, expired <-chan struct{}, kind frames.Kind, payload []byte) ([]byte, error) {
-	answer := make(chan []byte, 1)
+	response := make(chan []byte, 1)
 	c.mu.Lock()
 	c.lastID++
 	id := c.lastID
@@ -103,12 +103,12 @@ func (c *Client) call(ctx context.Context, expired <-chan struct{}, kind frames.
 		c.mu.Unlock()
 		return nil, ErrUnsent
 	}
-	c.pending[id] = answer
+	c.pending[id] = response
 	c.waiting++
 	c.mu.Unlock()
 	defer c.leave(id)
 	select {
-	case b, ok := <-answer:
+	case b, ok := <-response:
 		if !ok {
 			return nil, errBroken
 		}
@@ -120,7 +120,7 @@ func (c *Client) call(ctx context.Context, expired <-chan struct{}, kind frames.
 	}
 }
 
-// leave ends a call, and cancels its request if that is unanswered.
+// leave ends a call, and cancels its request if that has no response yet.
 func (c *Client) leave(id uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -133,15 +133,15 @@ func (c *Client) leave(id uint64) {
 	}
 }
 
-// unfinished is the beginning of a long answer. Its pieces are joined once, as a growing slice would
+// unfinished is the beginning of a long response. Its pieces are joined once, as a growing slice would
 // be copied a dozen times.
 type unfinished struct {
 	pieces [][]byte
 	size   int
 }
 
-// read hands out answers until the connection ends, or the node breaks the protocol. A long answer
-// comes as several frames: some of kindPiece, and the last of kindAnswer.
+// read hands out responses until the connection ends, or the node breaks the protocol. A long response
+// comes as several frames: some of kindPiece, and the last of kindResponse.
 func (c *Client) read(r *bufio.Reader) {
 	begun := map[uint64]unfinished{} // by request id
 	for {
@@ -157,20 +157,20 @@ func (c *Client) read(r *bufio.Reader) {
 		before := begun[f.ID]
 		delete(begun, f.ID)
 		c.mu.Lock()
-		answer, asked := c.pending[f.ID]
-		if f.Kind == kindAnswer {
+		response, asked := c.pending[f.ID]
+		if f.Kind == kindResponse {
 			delete(c.pending, f.ID)
 		}
 		c.mu.Unlock()
 		switch {
-		case !asked, f.Kind != kindAnswer && f.Kind != kindPiece: // an unknown id or kind
+		case !asked, f.Kind != kindResponse && f.Kind != kindPiece: // an unknown id or kind
 			return
-		case answer == nil: // the caller has given up
-		case f.Kind == kindAnswer && before.pieces == nil:
-			answer <- f.Payload
-		case f.Kind == kindAnswer:
-			answer <- bytes.Join(append(before.pieces, f.Payload), nil)
-		case before.size+len(f.Payload) > MaxAnswer, len(f.Payload) == 0: // here and below, f is a piece
+		case response == nil: // the caller has given up
+		case f.Kind == kindResponse && before.pieces == nil:
+			response <- f.Payload
+		case f.Kind == kindResponse:
+			response <- bytes.Join(append(before.pieces, f.Payload), nil)
+		case before.size+len(f.Payload) > MaxResponse, len(f.Payload) == 0: // here and below, f is a piece
 			return
 		default:
 			begun[f.ID] = unfinished{append(before.pieces, f.Payload), before.size + len(f.Payload)}
@@ -200,9 +200,9 @@ func (c *Client) Close() {
 	defer c.mu.Unlock()
 	c.retired = true
 	c.close()
-	for _, answer := range c.pending {
-		if answer != nil {
-			close(answer) // safe: read removes a channel from pending before it sends to it
+	for _, response := range c.pending {
+		if response != nil {
+			close(response) // safe: read removes a channel from pending before it sends to it
 		}
 	}
 	clear(c.pending)

@@ -28,7 +28,7 @@ type rig struct {
 	started, cancelled, written atomic.Int64
 }
 
-const longAnswer = 8 << 20
+const longResponse = 8 << 20
 
 var piece [maxPayload]byte
 
@@ -65,7 +65,7 @@ func (r *rig) ServeHTTP(w http.ResponseWriter, req *http.Request) {
 	case "abort":
 		panic(http.ErrAbortHandler)
 	case "long":
-		for range longAnswer / maxPayload {
+		for range longResponse / maxPayload {
 			if _, err := w.Write(piece[:]); err != nil {
 				return
 			}
@@ -103,7 +103,7 @@ func TestARequestThatWaitsHoldsUpNoOther(t *testing.T) {
 		waiting := begin(t.Context(), c, "wait")
 		a, err := c.Do(t.Context(), Request{Failover: true, Prefer: "wait=3", Body: []byte("one")})
 		if err != nil || a.Status != 503 || !a.CutOff || a.Headers != "Bearer twait=3" || string(a.Body) != "one" {
-			t.Errorf("the answer is %+v, %v", a, err)
+			t.Errorf("the response is %+v, %v", a, err)
 		}
 		a, err = c.Do(t.Context(), Request{Body: []byte("two")})
 		if err != nil || a.Status != 200 || a.CutOff || a.Headers != "Bearer t" || string(a.Body) != "two" {
@@ -117,10 +117,10 @@ func TestARequestThatWaitsHoldsUpNoOther(t *testing.T) {
 	})
 }
 
-func TestAnAnswerCarriesRetryAfterBehindTheNamedHeaders(t *testing.T) {
+func TestAResponseCarriesRetryAfterBehindTheNamedHeaders(t *testing.T) {
 	inBubble(t, func(t *testing.T, r *rig) {
 		if a, err := NewClient(r.conn).Do(t.Context(), Request{Body: []byte("later")}); err != nil || a.Headers != "Bearer t\n7" {
-			t.Errorf("the answer is %+v, %v", a, err)
+			t.Errorf("the response is %+v, %v", a, err)
 		}
 	})
 }
@@ -179,7 +179,7 @@ func TestWhatDoesNotFitIsNotSent(t *testing.T) {
 	})
 }
 
-func TestAShortAnswerOvertakesALongOne(t *testing.T) {
+func TestAShortResponseOvertakesALongOne(t *testing.T) {
 	inBubble(t, func(t *testing.T, r *rig) {
 		for id, body := range []string{"long", "short"} {
 			_, _ = r.conn.Write(command(uint64(id), body))
@@ -189,7 +189,7 @@ func TestAShortAnswerOvertakesALongOne(t *testing.T) {
 		for {
 			f, err := frames.Read(from, maxFrame)
 			if err != nil || before > 4*maxQueuedPieces {
-				t.Fatalf("after %d bytes of the long answer: %v", before, err)
+				t.Fatalf("after %d bytes of the long response: %v", before, err)
 			}
 			if before += len(f.Payload); f.ID == 1 {
 				return
@@ -296,11 +296,11 @@ func TestAMalformedFrameEndsTheLink(t *testing.T) {
 	}
 }
 
-func TestAPanicEndsTheLinkOnlyAfterAPartOfTheAnswer(t *testing.T) {
+func TestAPanicEndsTheLinkOnlyAfterAPartOfTheResponse(t *testing.T) {
 	inBubble(t, func(t *testing.T, r *rig) {
 		c := NewClient(r.conn)
 		if a, err := c.Do(t.Context(), Request{Body: []byte("abort")}); err != nil || a.Status != 500 {
-			t.Errorf("before the answer: %+v, %v", a, err)
+			t.Errorf("before the response: %+v, %v", a, err)
 		}
 		if err := <-begin(t.Context(), c, "half"); !errors.Is(err, errBroken) {
 			t.Errorf("after a part: %v", err)
@@ -319,10 +319,10 @@ func (c slowWrites) Write(b []byte) (int, error) {
 func TestCheckClosesALinkOnlyIfNothingArrives(t *testing.T) {
 	inBubble(t, func(t *testing.T, r *rig) {
 		c := NewClient(slowWrites{r.conn})
-		answered := begin(t.Context(), c, "one")
+		responded := begin(t.Context(), c, "one")
 		time.Sleep(1500 * time.Millisecond)
-		if err := errors.Join(c.Check(t.Context(), time.Second), <-answered); err != nil {
-			t.Errorf("while an answer arrives: %v", err)
+		if err := errors.Join(c.Check(t.Context(), time.Second), <-responded); err != nil {
+			t.Errorf("while a response arrives: %v", err)
 		}
 		waiting := begin(t.Context(), c, "wait")
 		if c.Check(t.Context(), time.Second) == nil || !errors.Is(<-waiting, errBroken) {

@@ -39,7 +39,7 @@ func Asked(r *http.Request) bool {
 }
 
 // Accept turns the connection of r into a link, if r asks for that and came to a Server. It reports
-// whether it has taken the connection. If not, answer r as usual. Authenticate r first. Answers carry
+// whether it has taken the connection. If not, serve r as usual. Authenticate r first. Responses carry
 // only the named headers and Retry-After, whose values must fit into 255 bytes together.
 func Accept(w http.ResponseWriter, r *http.Request, headers ...string) bool {
 	s, _ := r.Context().Value(serverKey{}).(*Server)
@@ -67,7 +67,7 @@ func Accept(w http.ResponseWriter, r *http.Request, headers ...string) bool {
 }
 
 // Shutdown is that of http.Server. It also asks gateways to send no more commands over their links,
-// and waits until those in flight are answered.
+// and waits until those in flight have their responses.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.stop()
 	if err := s.Server.Shutdown(ctx); err != nil {

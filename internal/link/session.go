@@ -17,7 +17,7 @@ import (
 )
 
 // session is the node's end of a link: one connection that carries many commands of a gateway or the Go library (link.go).
-// Each worker reads a command, and runs the HTTP handler (crew.go). A long answer goes back in pieces.
+// Each worker reads a command, and runs the HTTP handler (crew.go). A long response goes back in pieces.
 type session struct {
 	server    *Server
 	conn      net.Conn
@@ -25,13 +25,13 @@ type session struct {
 	w         *frames.Writer
 	crew      crew
 	template  *http.Request // the upgrade request, as a POST; each worker has a copy
-	headers   []string      // the names of the headers that answers carry
-	pieceLock chan struct{} // held while a piece waits to be queued, so that long answers alternate
+	headers   []string      // the names of the headers that responses carry
+	pieceLock chan struct{} // held while a piece waits to be queued, so that long responses alternate
 
 	mu       sync.Mutex
 	inFlight map[uint64]context.CancelFunc // by the id of the command
-	room     sync.Cond                     // a command has left inFlight
-	usedAt   time.Time                     // of the last answer or ping
+	freed    sync.Cond                     // a command has left inFlight
+	usedAt   time.Time                     // of the last response or ping
 }
 
 type job struct {
@@ -53,7 +53,7 @@ func (s *Server) serve(conn net.Conn, from io.Reader, template *http.Request, he
 		server: s, conn: conn, w: frames.NewWriter(conn), template: template, headers: headers, pieceLock: make(chan struct{}, 1),
 		from: bufio.NewReaderSize(from, 64<<10), inFlight: map[uint64]context.CancelFunc{}, usedAt: time.Now(),
 	}
-	l.room.L = &l.mu
+	l.freed.L = &l.mu
 	open, end := context.WithCancel(s.closed)
 	go func() {
 		l.awaitEnd(open)
@@ -130,7 +130,7 @@ func (l *session) read(cancel context.CancelFunc) (job, error) {
 			l.mu.Lock()
 			l.usedAt = time.Now()
 			l.mu.Unlock()
-			err = l.w.SendWhenRoom(maxQueued, kindAnswer, f.ID, nil)
+			err = l.w.SendOrWait(maxQueued, kindResponse, f.ID, nil)
 		case kindCancel:
 			l.mu.Lock()
 			if cancel := l.inFlight[f.ID]; cancel != nil {
@@ -156,7 +156,7 @@ func (l *session) admit(f frames.Frame, cancel context.CancelFunc) (job, error) 
 		return job{}, errMalformed
 	}
 	for len(l.inFlight) >= maxInFlight {
-		l.room.Wait()
+		l.freed.Wait()
 	}
 	l.inFlight[f.ID] = cancel
 	return job{Request{Failover: failover, Prefer: prefer, Body: body}, f.ID}, nil
@@ -172,12 +172,12 @@ func (l *session) work() {
 }
 
 // workUntilCancelled runs one job after another. To save allocations, they all use the same request,
-// context and answerWriter. So the handler must not keep these after it returns. It returns true after a
+// context and responseWriter. So the handler must not keep these after it returns. It returns true after a
 // cancellation, so that work makes a new context, and false if the worker should end.
 func (l *session) workUntilCancelled() bool {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	w := &answerWriter{to: l, header: http.Header{}}
+	w := &responseWriter{to: l, header: http.Header{}}
 	r, body := l.template.Clone(ctx), new(bytes.Reader)
 	r.Body = io.NopCloser(body)
 	failover := []string{protocol.FailoverDefault}
@@ -198,7 +198,7 @@ func (l *session) workUntilCancelled() bool {
 		}
 		w.id, w.begun, w.unsent = j.id, false, w.unsent[:0]
 		clear(w.header)
-		l.answer(w, r)
+		l.respond(w, r)
 		body.Reset(nil) // an idle worker must not keep its last command
 		if cap(w.unsent) > keptBuffer {
 			w.unsent = nil
@@ -207,14 +207,14 @@ func (l *session) workUntilCancelled() bool {
 		delete(l.inFlight, j.id)
 		l.usedAt = time.Now()
 		l.mu.Unlock()
-		l.room.Signal()
+		l.freed.Signal()
 	}
 	return true
 }
 
-// answer runs the handler. If that panics, the answer is 500, which says that the command may have
-// run. If the answer has already begun, the link is closed instead. The API has logged the cause.
-func (l *session) answer(w *answerWriter, r *http.Request) {
+// respond runs the handler. If that panics, the response is 500, which says that the command may have
+// run. If the response has already begun, the link is closed instead. The API has logged the cause.
+func (l *session) respond(w *responseWriter, r *http.Request) {
 	defer func() {
 		switch {
 		case recover() == nil:
@@ -225,7 +225,7 @@ func (l *session) answer(w *answerWriter, r *http.Request) {
 		default:
 			w.WriteHeader(http.StatusInternalServerError)
 		}
-		_ = l.w.SendWhenRoom(maxQueued, kindAnswer, w.id, w.unsent) // it fails if the link has ended
+		_ = l.w.SendOrWait(maxQueued, kindResponse, w.id, w.unsent) // it fails if the link has ended
 	}()
 	l.server.Handler.ServeHTTP(w, r)
 }
@@ -233,11 +233,11 @@ func (l *session) answer(w *answerWriter, r *http.Request) {
 func (l *session) sendPiece(id uint64, b []byte) error {
 	l.pieceLock <- struct{}{}
 	defer func() { <-l.pieceLock }()
-	return l.w.SendWhenRoom(maxQueuedPieces, kindPiece, id, b)
+	return l.w.SendOrWait(maxQueuedPieces, kindPiece, id, b)
 }
 
-// answerWriter is the http.ResponseWriter of a request on a link.
-type answerWriter struct {
+// responseWriter is the http.ResponseWriter of a request on a link.
+type responseWriter struct {
 	to     *session
 	id     uint64
 	header http.Header
@@ -245,9 +245,9 @@ type answerWriter struct {
 	unsent []byte // the part of the encoded Response that is not sent yet; at most maxPayload
 }
 
-func (w *answerWriter) Header() http.Header { return w.header }
+func (w *responseWriter) Header() http.Header { return w.header }
 
-func (w *answerWriter) WriteHeader(status int) {
+func (w *responseWriter) WriteHeader(status int) {
 	if !w.begun {
 		w.begun = true
 		values := make([]string, 0, 2)
@@ -261,7 +261,7 @@ func (w *answerWriter) WriteHeader(status int) {
 	}
 }
 
-func (w *answerWriter) Write(b []byte) (int, error) {
+func (w *responseWriter) Write(b []byte) (int, error) {
 	w.WriteHeader(http.StatusOK)
 	for rest := b; ; {
 		n := min(len(rest), maxPayload-len(w.unsent))
@@ -277,4 +277,4 @@ func (w *answerWriter) Write(b []byte) (int, error) {
 }
 
 // SetWriteDeadline is for http.ResponseController. It does nothing, as timedConn limits each write.
-func (*answerWriter) SetWriteDeadline(time.Time) error { return nil }
+func (*responseWriter) SetWriteDeadline(time.Time) error { return nil }

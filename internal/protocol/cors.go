@@ -9,7 +9,7 @@ import (
 	"golang.org/x/net/http/httpguts"
 )
 
-// Pages says which web pages of other origins may read recorded answers, and onced's own errors and
+// Pages says which web pages of other origins may read recorded responses, and onced's own errors and
 // headers (CORS). CORS headers that the service itself sets are passed on, and replayed.
 type Pages struct {
 	Origin string   // the origin of the page that sent the request, or ""
@@ -26,7 +26,7 @@ const (
 // exposed are the headers of onced that a page may read.
 const exposed = KeyHeader + ", " + TTLHeader + ", " + ReplayedHeader + ", Preference-Applied, Retry-After"
 
-// Allow lets an allowed page read a recorded answer, or one of onced's own. If h already says who
+// Allow lets an allowed page read a recorded response, or one of onced's own. If h already says who
 // may read it, that stays.
 func (p Pages) Allow(h http.Header) {
 	if len(p.Listed) == 0 || h.Get(allowOrigin) != "" {
@@ -45,7 +45,7 @@ func (p Pages) Allow(h http.Header) {
 	p.Expose(h)
 }
 
-// Expose lets an allowed page read onced's headers in an answer of the service.
+// Expose lets an allowed page read onced's headers in a response of the service.
 func (p Pages) Expose(h http.Header) {
 	listed := slices.Contains(p.Listed, p.Origin) || slices.Contains(p.Listed, "*")
 	if listed && h.Get(allowOrigin) != "" && !slices.Contains(h[exposeHeaders], exposed) {
@@ -59,7 +59,7 @@ func (p Pages) Expose(h http.Header) {
 	}
 }
 
-// varyByOrigin tells caches that an answer depends on the origin of the request.
+// varyByOrigin tells caches that a response depends on the origin of the request.
 func varyByOrigin(h http.Header) {
 	if !httpguts.HeaderValuesContainsToken(h["Vary"], "Origin") {
 		h.Add("Vary", "Origin")

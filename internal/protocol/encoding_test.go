@@ -54,14 +54,14 @@ func TestAReplayIsInAnEncodingThatTheClientReads(t *testing.T) {
 	}
 }
 
-func TestSomeAnswersStayAsTheyWereRecorded(t *testing.T) {
+func TestSomeResponsesStayAsTheyWereRecorded(t *testing.T) {
 	for name, a := range map[string]*Response{
-		"the first answer": {Body: zipped("x"), Header: http.Header{"Content-Encoding": {"gzip"}}},
-		"a digest":         {Replayed: true, Body: zipped("x"), Header: http.Header{"Content-Encoding": {"gzip"}, "Content-Digest": {"sha-256=:eA==:"}}},
-		"an older digest":  {Replayed: true, Body: zipped("x"), Header: http.Header{"Content-Encoding": {"gzip"}, "Content-Md5": {"eA=="}}},
-		"no-transform":     {Replayed: true, Body: zipped("x"), Header: http.Header{"Content-Encoding": {"gzip"}, "Cache-Control": {"private, no-transform"}}},
-		"another encoding": {Replayed: true, Body: []byte("x"), Header: http.Header{"Content-Encoding": {"br"}}},
-		"a broken one":     {Replayed: true, Body: zipped("x")[:12], Header: http.Header{"Content-Encoding": {"gzip"}}},
+		"the first response": {Body: zipped("x"), Header: http.Header{"Content-Encoding": {"gzip"}}},
+		"a digest":           {Replayed: true, Body: zipped("x"), Header: http.Header{"Content-Encoding": {"gzip"}, "Content-Digest": {"sha-256=:eA==:"}}},
+		"an older digest":    {Replayed: true, Body: zipped("x"), Header: http.Header{"Content-Encoding": {"gzip"}, "Content-Md5": {"eA=="}}},
+		"no-transform":       {Replayed: true, Body: zipped("x"), Header: http.Header{"Content-Encoding": {"gzip"}, "Cache-Control": {"private, no-transform"}}},
+		"another encoding":   {Replayed: true, Body: []byte("x"), Header: http.Header{"Content-Encoding": {"br"}}},
+		"a broken one":       {Replayed: true, Body: zipped("x")[:12], Header: http.Header{"Content-Encoding": {"gzip"}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			a.Status = 200

@@ -1,4 +1,4 @@
-// This file says which headers of an answer are recorded, and so are in its replays.
+// This file says which headers of a response are recorded, and so are in its replays.
 
 package protocol
 
@@ -91,7 +91,7 @@ var never = []string{
 	KeyHeader, "Idempotency-Ttl", ReplayedHeader, "Onced-Fence", "Onced-Attempt", LedgerHeader, OutcomeHeader,
 }
 
-// routine are headers that servers and frameworks add to every answer. No client misses them in a replay.
+// routine are headers that servers and frameworks add to every response. No client misses them in a replay.
 var routine = []string{
 	"Expires", "Pragma", "Server", "Server-Timing", "Via", "Alt-Svc", "Accept-Ranges", "Idempoten*", "Onced-*",
 	"Traceresponse", "Trace-Id", "Request-Id", "X-Envoy-*", "X-Powered-By", "X-Runtime", "X-Response-Time", "Ratelimit*", "X-Ratelimit-*",

@@ -6,16 +6,16 @@ import (
 	"strings"
 )
 
-// Meaning is what a service's answer means for retries.
+// Meaning is what a service's response means for retries.
 type Meaning int
 
 const (
-	Final       Meaning = iota // every retry gets this answer
+	Final       Meaning = iota // every retry gets this response
 	NothingDone                // the key is released, and a retry runs
 	Unknown                    // the outcome is unknown
 )
 
-// ResponseRules are a service's settings about the meaning of its answers.
+// ResponseRules are a service's settings about the meaning of its responses.
 type ResponseRules struct {
 	Recorded, NotRecorded []int // Recorded statuses mean Final, NotRecorded ones NothingDone
 	Unknown               []int // statuses that mean Unknown
@@ -23,18 +23,18 @@ type ResponseRules struct {
 	MayHaveRun            bool  // an earlier attempt of this request may have done the work
 }
 
-// OutcomeHeader is how a service says what became of a request. In the answer to the request itself
+// OutcomeHeader is how a service says what became of a request. In the response to the request itself
 // it overrides the status: none says that nothing was done, and pending that the outcome is unknown.
 // So does any other value, which may be a misspelling of either. Clients do not get the header.
 const OutcomeHeader = "Onced-Outcome"
 
 func saysNone(h http.Header) bool { return strings.EqualFold(h.Get(OutcomeHeader), "none") }
 
-// SaysOutcome reports whether OutcomeHeader overrides the status of an answer.
+// SaysOutcome reports whether OutcomeHeader overrides the status of a response.
 func SaysOutcome(h http.Header) bool { return h.Get(OutcomeHeader) != "" }
 
 // redirects are statuses that send the client to another address, with the same method, body and
-// key: the work is still to be done there. 301, 302 and 303 are final, as shops use them to answer
+// key: the work is still to be done there. 301, 302 and 303 are final, as shops use them to respond to
 // a form that was accepted.
 var redirects = []int{http.StatusTemporaryRedirect, http.StatusPermanentRedirect, http.StatusMisdirectedRequest}
 
@@ -46,7 +46,7 @@ func WhyBadStatus(status int) string {
 	return ""
 }
 
-// MeaningOf returns the meaning of an answer. Most are final: a 201, and also a 402 or a 500. After
+// MeaningOf returns the meaning of a response. Most are final: a 201, and also a 402 or a 500. After
 // a 429, say, nothing was done, and a retry runs. OutcomeHeader takes precedence, and then the
 // service's settings.
 func (a ResponseRules) MeaningOf(status int, h http.Header) Meaning {
@@ -72,7 +72,7 @@ func (a ResponseRules) MeaningOf(status int, h http.Header) Meaning {
 	case status == http.StatusRequestTimeout:
 		return Unknown
 	// With Retry the service says that its work is safe to repeat, so its errors are not final. Nor is
-	// a 4xx with Retry-After: the service may answer so while it still works on an earlier attempt.
+	// a 4xx with Retry-After: the service may respond so while it still works on an earlier attempt.
 	case a.Retry && (status >= http.StatusInternalServerError ||
 		status >= http.StatusBadRequest && h.Get("Retry-After") != ""):
 		return NothingDone
@@ -80,7 +80,7 @@ func (a ResponseRules) MeaningOf(status int, h http.Header) Meaning {
 	return Final
 }
 
-// MayHaveRunAnyway reports whether the work may have been done although the answer means
+// MayHaveRunAnyway reports whether the work may have been done although the response means
 // NothingDone, as after a 500 with Retry. The key is then flagged "may have run" when it is released.
 // A retry still runs, but the key cannot be cancelled, and its purchase still counts (fsm/mayberan.go).
 func (a ResponseRules) MayHaveRunAnyway(status int, h http.Header) bool {
@@ -101,7 +101,7 @@ func (a ResponseRules) Annotate(status int, h http.Header) {
 }
 
 // MeaningOfOutcome is MeaningOf for settling: the service was asked what became of a request, and has
-// named the status of its answer. The list Unknown does not apply. With 500 in that list, we would
+// named the status of its response. The list Unknown does not apply. With 500 in that list, we would
 // ask again and again, and hear 500 each time.
 func (a ResponseRules) MeaningOfOutcome(status int, h http.Header) Meaning {
 	a.Unknown = nil

@@ -185,7 +185,7 @@ func (p *Problem) UntilSettled() *Problem {
 	return p.WithRetry(p.Detail + "; the outcome is being checked with the service, so send the same request again")
 }
 
-// UntilRecorded returns p for a request that may still run, or whose answer the cluster has not
+// UntilRecorded returns p for a request that may still run, or whose response the cluster has not
 // accepted yet: the client should retry.
 func (p *Problem) UntilRecorded() *Problem {
 	return p.WithRetry(p.Detail + "; its response may still be recorded, so send the same request again")
@@ -204,7 +204,7 @@ var CreateKeyReused = KeyReused.With("another request was sent under this key. U
 var ClaimKeyReused = KeyReused.With("another request was sent under this key: use a new key for a new request, but never for a retry, which must send the original fingerprint. " +
 	`If a create or a gateway has used this key, give the claim's key a fixed prefix, such as "mail:"`)
 
-// CompletedWith returns Completed for a request that was answered with this status.
+// CompletedWith returns Completed for a request whose response had this status.
 func CompletedWith(status int) *Problem {
 	return Completed.WithField("original_status", []byte(strconv.Itoa(status)))
 }
@@ -297,7 +297,7 @@ func EncodeJSON(v any) ([]byte, error) {
 	return bytes.TrimSuffix(b.Bytes(), []byte("\n")), nil
 }
 
-// ProblemOfBody returns the answer to a request whose body could not be read because of err. It
+// ProblemOfBody returns the response to a request whose body could not be read because of err. It
 // closes the connection, as the rest of the body is not read.
 func ProblemOfBody(w http.ResponseWriter, err error) *Problem {
 	w.Header().Set("Connection", "close")

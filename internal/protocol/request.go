@@ -1,5 +1,5 @@
 // Package protocol has what the API, the gateway and the middleware of package client have in common:
-// how a key is written, what an answer means for retries, which headers are recorded, and what
+// how a key is written, what a response means for retries, which headers are recorded, and what
 // errors look like. It imports no other package of onced.
 package protocol
 
@@ -184,7 +184,7 @@ func Seconds(s string) (n time.Duration, valid bool) {
 //
 //	{"method":"POST","path":"/charges"}
 //
-// The answer is 200, or a 409 that says why the key cannot be cancelled.
+// The response is 200, or a 409 that says why the key cannot be cancelled.
 //
 // Cancelling has a path of its own because a gateway of an older release would ignore a header, and
 // run the request that is to be cancelled.
@@ -207,7 +207,7 @@ func RequestToCancel(r *http.Request, body []byte) (*http.Request, error) {
 	return &request, nil
 }
 
-// SendCancelled answers that a key is cancelled. sent is the key as the client sent it, and left is
+// SendCancelled responds that a key is cancelled. sent is the key as the client sent it, and left is
 // how long it stays cancelled.
 func SendCancelled(w http.ResponseWriter, sent string, left time.Duration, pages Pages) {
 	h := w.Header()
@@ -227,7 +227,7 @@ func ReadBody(w http.ResponseWriter, r *http.Request, limit int64) ([]byte, erro
 	if r.ContentLength > limit {
 		return nil, ProblemOfBody(w, &http.MaxBytesError{Limit: limit})
 	}
-	// Make room for up to 64 KiB at first, as a client may announce more than it sends. ReadFrom
+	// Allocate up to 64 KiB at first, as a client may announce more than it sends. ReadFrom
 	// needs MinRead bytes more to find the end.
 	var body bytes.Buffer
 	body.Grow(int(min(max(r.ContentLength, 0), 64<<10)) + bytes.MinRead)

@@ -50,12 +50,12 @@ func responses() iter.Seq[Facts] {
 			if WhyBadStatus(status) != "" {
 				lists = lists[:1]
 			}
-			for _, answers := range lists {
+			for _, list := range lists {
 				for _, h := range headers {
 					for bits := range 1 << 7 {
 						bit := func(n int) bool { return bits>>n&1 == 1 }
-						answers.Retry, answers.MayHaveRun = bit(0), bit(1)
-						f := Facts{ResponseRules: answers, Status: status, Header: h, Settles: bit(2), DeclaresLedger: bit(3), Payment: bit(4), Identified: bit(5), Looped: bit(6)}
+						list.Retry, list.MayHaveRun = bit(0), bit(1)
+						f := Facts{ResponseRules: list, Status: status, Header: h, Settles: bit(2), DeclaresLedger: bit(3), Payment: bit(4), Identified: bit(5), Looped: bit(6)}
 						possible := (f.Settles || !f.DeclaresLedger) && (!f.Looped || status == 508 && h[LedgerHeader] == nil)
 						if possible && !yield(f) {
 							return
@@ -67,7 +67,7 @@ func responses() iter.Seq[Facts] {
 	}
 }
 
-// everyEnd calls visit with each way in which the service can answer what Decide calls for.
+// everyEnd calls visit with each way in which the service can respond to what Decide calls for.
 func everyEnd(t *testing.T, f Facts, visit func(Facts, Verdict)) {
 	switch verdict := Decide(f); {
 	case verdict == NeedProbe && f.Probe == NotProbed:

@@ -3,7 +3,7 @@
 // Without it, all requests share the node, each takes longer than its caller waits, and all callers retry. The node
 // then works only for callers that have left, even after the surge. So new keys wait in line, where they cost nothing,
 // and all other work passes them. There is a line for each thing that a node can run out of: the CPU (turns.go), and
-// room in the Raft log (window.go). If a line shows an overload, the node refuses what it cannot store soon.
+// capacity of the Raft log (window.go). If a line shows an overload, the node refuses what it cannot store soon.
 // Here a node has the CPU for 1,000 keys a second, and gets 2,000 for 20 s:
 //
 //	 0 s   the line at the CPU begins to grow
@@ -35,9 +35,9 @@ type Gate struct {
 // requestsPerRound is the size of a Gate's Turns.
 const requestsPerRound = 16
 
-// NewGate returns a Gate that lets keys enter until their weights add up to room.
-func NewGate(room int) *Gate {
-	g := &Gate{responses: newTurns(requestsPerRound, func(delay) bool { return false }), window: window{room: room}}
+// NewGate returns a Gate that lets keys enter until their weights add up to capacity.
+func NewGate(capacity int) *Gate {
+	g := &Gate{responses: newTurns(requestsPerRound, func(delay) bool { return false }), window: window{capacity: capacity}}
 	g.turns = newTurns(requestsPerRound, g.tooSlow)
 	return g
 }

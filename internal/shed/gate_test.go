@@ -132,14 +132,14 @@ func TestWorkersThatStartOneAfterAnotherAreServed(t *testing.T) {
 
 func TestTheWindowIsSmallOnlyDuringAnOverloadOrWhileKeysAreSlow(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const room = 2000
-		g := NewGate(room)
+		const capacity = 2000
+		g := NewGate(capacity)
 		wants := func(when string, want int) {
 			t.Helper()
 			ended, cancel := context.WithCancel(t.Context())
 			cancel()
 			var tickets []Ticket
-			for range room + 1 {
+			for range capacity + 1 {
 				if ticket, err := g.Enter(ended, 1); err == nil {
 					tickets = append(tickets, ticket)
 				}
@@ -151,11 +151,11 @@ func TestTheWindowIsSmallOnlyDuringAnOverloadOrWhileKeysAreSlow(t *testing.T) {
 				g.Leave(ticket, false)
 			}
 		}
-		wants("at first", room)
+		wants("at first", capacity)
 		g.overload.judge(time.Now(), delay{waited: time.Minute, expected: time.Minute, growing: true}, longWait)
 		wants("in an overload", minKeys)
 		time.Sleep(calmAfter)
-		wants("afterwards", room)
+		wants("afterwards", capacity)
 		slow, _ := g.Enter(t.Context(), 1)
 		store := func() {
 			time.Sleep(maxStep)
@@ -168,7 +168,7 @@ func TestTheWindowIsSmallOnlyDuringAnOverloadOrWhileKeysAreSlow(t *testing.T) {
 		g.Leave(slow, true)
 		wants("after a slow key", minKeys+2)
 		store()
-		wants("after a fast one", room)
+		wants("after a fast one", capacity)
 	})
 }
 

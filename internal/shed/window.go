@@ -10,12 +10,12 @@ import (
 // window limits the new keys that are on their way into the Raft log. More of them would only wait at the leader, where
 // they delay releases, and can no longer be refused.
 //
-// Keys enter until their weights add up to room. That is enough for full log entries, which a slow disk needs. But if all
+// Keys enter until their weights add up to the capacity. That is enough for full log entries, which a slow disk needs. But if all
 // nodes send so many, or lack CPU, the keys can time out at the leader. So while keys take more than slowKey to be
-// stored, and during an overload, the window has room only for what the node has stored in the last second, plus
+// stored, and during an overload, the window admits only what the node has stored in the last second, plus
 // minKeys: 756 keys at a node that stores 500 a second.
 type window struct {
-	room       int
+	capacity   int
 	used, keys int           // the weight and the number of the keys that have entered
 	rate       float64       // keys stored in about the last second of the line's clock
 	took       time.Duration // from Enter to Leave for the last stored key, on that clock
@@ -35,10 +35,10 @@ type Ticket struct {
 	enteredAt time.Duration
 }
 
-func (g *Gate) hasRoom(now time.Time) bool {
+func (g *Gate) hasCapacity(now time.Time) bool {
 	w := &g.window
 	small := w.took > slowKey || g.overload.lasts(now)
-	return w.used < w.room && (!small || w.keys < minKeys+int(w.rate))
+	return w.used < w.capacity && (!small || w.keys < minKeys+int(w.rate))
 }
 
 // noteLoss notes that a key has run out of time in the line, or was kept from it. Otherwise the line would have grown.
@@ -66,7 +66,7 @@ func (w *window) issue(weight int) Ticket {
 func (g *Gate) Enter(ctx context.Context, weight int) (Ticket, error) {
 	g.mu.Lock()
 	now, line := time.Now(), &g.window.line
-	if line.Len() == 0 && g.hasRoom(now) {
+	if line.Len() == 0 && g.hasCapacity(now) {
 		defer g.mu.Unlock()
 		return g.window.issue(weight), nil
 	}
@@ -108,7 +108,7 @@ func (g *Gate) giveUp(place *list.Element, cause error) {
 	}
 }
 
-// Leave gives the room of t to the next key. stored says whether the cluster has decided on the key.
+// Leave gives the place of t to the next key. stored says whether the cluster has decided on the key.
 func (g *Gate) Leave(t Ticket, stored bool) {
 	g.leave(t, stored)
 	g.responses.Await()
@@ -126,7 +126,7 @@ func (g *Gate) leave(t Ticket, stored bool) {
 	for ; window.line.Len() > 0; window.line.call(window.line.Front()) {
 		w, d := window.line.first(), window.line.delay()
 		g.overload.judge(now, d, window.limit(now))
-		// A command that is written after its deadline has no effect, and takes the room of one that would have.
+		// A command that is written after its deadline has no effect, and takes the place of one that would have.
 		tooLate := d.waited > shortWait && !w.deadline.IsZero() && w.deadline.Sub(now) <= window.took
 		switch {
 		case tooLate:
@@ -134,7 +134,7 @@ func (g *Gate) leave(t Ticket, stored bool) {
 			fallthrough
 		case g.overload.refuses(now, w.joinedAt):
 			w.err = g.refuse(now)
-		case g.hasRoom(now):
+		case g.hasCapacity(now):
 			w.ticket = window.issue(w.ticket.weight)
 		default:
 			return

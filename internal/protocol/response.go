@@ -14,7 +14,7 @@ import (
 	"golang.org/x/net/http/httpguts"
 )
 
-// Response is the recorded answer to a request. Send changes it, so it serves one request only.
+// Response is the recorded response to a request. Send changes it, so it serves one request only.
 type Response struct {
 	Status int
 	Header http.Header // with canonical names
@@ -25,21 +25,21 @@ type Response struct {
 	Digest  string
 	// Left is how much longer the record is kept.
 	Left time.Duration
-	// Replayed: it is the answer to an earlier request.
+	// Replayed: it is the response to an earlier request.
 	Replayed bool
 }
 
-// Headers of requests and answers.
+// Headers of requests and responses.
 const (
 	// KeyHeader carries the key.
 	KeyHeader = "Idempotency-Key"
 	// TTLHeader has the number of seconds for which the record is still kept.
 	TTLHeader = "Idempotency-TTL"
-	// ReplayedHeader is "true" if the answer is that of an earlier request.
+	// ReplayedHeader is "true" if the response is that of an earlier request.
 	ReplayedHeader = "Idempotent-Replayed"
 )
 
-// Send sends the answer. sent is the key as the client sent it, and pages decides the CORS
+// Send sends the response. sent is the key as the client sent it, and pages decides the CORS
 // headers. If the body was not kept, Send sends nothing and returns ResponseNotKept.
 func (a *Response) Send(w http.ResponseWriter, r *http.Request, sent string, pages Pages) error {
 	if a.Dropped {
@@ -52,7 +52,7 @@ func (a *Response) Send(w http.ResponseWriter, r *http.Request, sent string, pag
 	a.restore(h, r.Header.Get("Origin"))
 	h.Set(KeyHeader, sent)
 	a.SetReplayHeaders(h)
-	pages.Allow(h) // the recorded answer may have no CORS headers for this page
+	pages.Allow(h) // the recorded response may have no CORS headers for this page
 	if BodyAllowed(a.Status) {
 		h.Set("Content-Length", strconv.Itoa(len(a.Body)))
 	}
@@ -78,7 +78,7 @@ func (a *Response) Refusal() *Problem {
 }
 
 // restore copies the recorded headers to h. Recorded CORS headers allow the page of the first
-// request to read the answer. So another page gets them only if they allow every page. If an outer
+// request to read the response. So another page gets them only if they allow every page. If an outer
 // handler has set CORS headers of its own, those stay.
 func (a *Response) restore(h http.Header, origin string) {
 	allowed := a.Header.Get(allowOrigin)
@@ -102,7 +102,7 @@ func (a *Response) restore(h http.Header, origin string) {
 	KeepType(h)
 }
 
-// KeepType keeps net/http from adding a Content-Type to an answer that has none.
+// KeepType keeps net/http from adding a Content-Type to a response that has none.
 func KeepType(h http.Header) {
 	if len(h["Content-Type"]) == 0 {
 		h["Content-Type"] = nil
@@ -121,14 +121,14 @@ func (a *Response) SetReplayHeaders(h http.Header) {
 // maxPlain limits the size of a body that is decompressed for a replay.
 const maxPlain = 32 << 20
 
-// fitEncoding decompresses a recorded answer for a client that cannot read gzip. The first request
+// fitEncoding decompresses a recorded response for a client that cannot read gzip. The first request
 // may have come from a browser, and its retry from curl:
 //
 //	Accept-Encoding: gzip   Content-Encoding: gzip, ETag: "x", 200 bytes of gzip
 //	(none)                  ETag: W/"x", 900 bytes of JSON
 //
 // A strong ETag stands for exactly these bytes, so it becomes a weak one (RFC 9110, section 8.8.3).
-// Both forms get Vary: Accept-Encoding. An answer is left unchanged if it has another encoding,
+// Both forms get Vary: Accept-Encoding. A response is left unchanged if it has another encoding,
 // Cache-Control: no-transform, or a digest header, which only fits the recorded bytes.
 func (a *Response) fitEncoding(accepted []string) {
 	if encoding := a.Header["Content-Encoding"]; len(encoding) != 1 || !isGzip(encoding[0]) || httpguts.HeaderValuesContainsToken(a.Header["Cache-Control"], "no-transform") {
@@ -177,13 +177,13 @@ func acceptsGzip(lines []string) bool {
 	return wildcard
 }
 
-// IsEventStream reports whether an answer is a stream of events, which has no end of its own.
+// IsEventStream reports whether a response is a stream of events, which has no end of its own.
 func IsEventStream(h http.Header) bool {
 	media, _, _ := strings.Cut(h.Get("Content-Type"), ";")
 	return strings.EqualFold(strings.TrimSpace(media), "text/event-stream")
 }
 
-// BodyAllowed reports whether an answer of this status may have a body (RFC 9110, section 6.4.1).
+// BodyAllowed reports whether a response of this status may have a body (RFC 9110, section 6.4.1).
 func BodyAllowed(status int) bool {
 	return status >= 200 && status != http.StatusNoContent && status != http.StatusNotModified
 }
