@@ -20,6 +20,7 @@ import (
 	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/cert"
+	"github.com/onced/onced/internal/shed"
 )
 
 var _ Cluster = (*cluster.Node)(nil)
@@ -35,7 +36,9 @@ type node struct {
 	requests byte
 	changed  chan struct{} // closed and replaced after every entry
 	unique   []string      // --unique
-	began    int           // number of calls of Begin
+	gate     *shed.Gate
+	refusal  error // of CheckOverload
+	began    int   // number of calls of Begin
 
 	// If set, the next calls return these instead.
 	err       error
@@ -67,7 +70,7 @@ func newNodeAt(t testing.TB, level uint32) *node {
 	if err != nil {
 		t.Fatal(err)
 	}
-	n := &node{Machine: machine, now: startTime, changed: make(chan struct{}), backup: []byte("backup")}
+	n := &node{Machine: machine, gate: shed.NewGate(0), now: startTime, changed: make(chan struct{}), backup: []byte("backup")}
 	n.status = status.Cluster{
 		Node: "n1", Version: "test", ClusterID: "0198c0de-0000-7000-8000-000000000001", Leader: "n1", Term: 3,
 		Nodes: []status.Node{
@@ -124,6 +127,10 @@ func (n *node) Replay(c *fsm.Command) *fsm.Outcome {
 	}
 	return &fsm.Outcome{Code: fsm.Code_REPLAY, Record: rec, Time: n.now}
 }
+
+func (n *node) NewKeys() *shed.Gate { return n.gate }
+
+func (n *node) CheckOverload(*fsm.Command, shed.Turn) error { return n.refusal }
 
 func (n *node) Begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*fsm.Outcome, error) {
 	if n.inBegin != nil {

@@ -14,30 +14,20 @@ func (s *server) checkInFlight(x *exchange, mayBeNewKey bool) error {
 	case excess <= 0:
 		return nil
 	case mayBeNewKey:
-		if err := s.cfg.NewKeys.TurnAway(); err != nil {
+		if err := s.cluster.NewKeys().TurnAway(); err != nil {
 			return err
 		}
-	case excess <= s.cfg.NewKeys.Waiting():
+	case excess <= s.cluster.NewKeys().Waiting():
 		return nil
 	}
 	return protocol.Overloaded
 }
 
-// refuseIfLate refuses a late create or claim, unless this node knows its key.
-//
-// A create on a link takes its turn only here, once it is known to be no replay. One goroutine runs a link's replays in
-// a row (package link), and turns would cost each of them 15 % more CPU.
-func (s *server) refuseIfLate(x *exchange, c *fsm.Command) error {
-	if x.onLink() {
-		x.late = s.cfg.NewKeys.AwaitTurn()
+// checkOverload refuses a new key that the node has no time for, and counts that.
+func (s *server) checkOverload(x *exchange, c *fsm.Command) error {
+	err := s.cluster.CheckOverload(c, x.turn)
+	if err != nil {
+		s.met.claimed(c.Surface, nil, err)
 	}
-	if !x.late {
-		return nil
-	}
-	if rec, err := s.cluster.Lookup(c.Namespace, c.Key); rec != nil || err != nil { // Begin has the last word on an error
-		return nil
-	}
-	refusal := s.cfg.NewKeys.Refuse()
-	s.met.claimed(c.Surface, nil, refusal)
-	return refusal
+	return err
 }

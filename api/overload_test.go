@@ -2,43 +2,32 @@ package api
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net/http"
 	"sync"
 	"testing"
 	"time"
 
-	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/shed"
 	"github.com/onced/onced/internal/tests/eventually"
 )
 
 func TestARefusedKeyIsToldWhenToReturn(t *testing.T) {
-	s := newService(t)
-	s.node.err = &shed.Refusal{RetryAfter: 7 * time.Second}
-	for _, a := range []*answer{s.post("claim", ""), s.send("POST", "/create", `{"idempotencyKey":"k","data":1}`)} {
+	refusal := &shed.Refusal{RetryAfter: 7 * time.Second}
+	late, full := newService(t), newService(t)
+	late.node.refusal, full.node.err = refusal, refusal
+	const create = `{"idempotencyKey":"k","data":1}`
+	for _, a := range []*answer{late.post("claim", ""), late.send("POST", "/create", create), full.post("claim", ""), full.send("POST", "/create", create)} {
 		if p := a.wantsHeader("Retry-After", "7").wantsProblem(http.StatusServiceUnavailable, "overloaded"); p["retryable"] != true {
 			t.Errorf("not retryable: %v", p)
 		}
 	}
 }
 
-func TestOnlyANewKeyIsRefusedForBeingLate(t *testing.T) {
-	s := newService(t)
-	s.post("claim", "").fence()
-	for key, want := range map[string]bool{"k": false, "new": true} {
-		err := s.handler.(*server).refuseIfLate(&exchange{r: new(http.Request), late: true}, &fsm.Command{Namespace: "default", Key: key})
-		if _, refused := errors.AsType[*shed.Refusal](err); refused != want {
-			t.Errorf("the key %s: %v", key, err)
-		}
-	}
-}
-
 func TestNewKeysInLineDoNotCrowdOutARenewal(t *testing.T) {
 	const limit = 4
-	gate := shed.NewGate(0) // which lets nobody enter
-	s := newService(t, func(cfg *Config) { cfg.MaxInFlight, cfg.NewKeys = limit, gate })
+	s := newService(t, func(cfg *Config) { cfg.MaxInFlight = limit })
+	gate := s.node.gate // which lets nobody enter
 	fence := s.post("claim", "").fence()
 	var waiting sync.WaitGroup
 	defer waiting.Wait()

@@ -159,15 +159,36 @@ const (
 // NewKeys returns the gate at which creates and claims of new keys wait at this node.
 func (n *Node) NewKeys() *shed.Gate { return n.newKeys }
 
+// CheckOverload returns a *shed.Refusal if the key of c is new, and this node has no time for it. It first waits for the
+// request's turn at the CPU, unless the request has had it. Each kind of request takes its turn at another moment:
+//
+//	a create or claim over HTTP   before its body is read, so that it costs little while it waits
+//	a create on a link            once it is known to be no replay. One goroutine runs a link's replays
+//	                              in a row, and turns would cost each of them 15 % more CPU
+//	a gateway's claim             in Begin, once its key is known to be new
+func (n *Node) CheckOverload(c *fsm.Command, turn shed.Turn) error {
+	if turn == shed.NoTurn {
+		turn = n.newKeys.AwaitTurn()
+	}
+	if turn != shed.Late {
+		return nil
+	}
+	if rec, err := n.Lookup(c.Namespace, c.Key); rec != nil || err != nil { // Begin reports an error that lasts
+		return nil
+	}
+	return n.newKeys.Refuse()
+}
+
 // commitBegin commits the command of Begin. known says whether this node has a record of its key. Only a new key waits
 // in line: the claim of a known one may be the clean-up of a grant that got lost, and a CANCEL ends work.
 func (n *Node) commitBegin(ctx context.Context, c *fsm.Command, known bool) (_ rpc.Result, err error) {
 	if known || c.Kind == fsm.Kind_CANCEL {
 		return n.committer.commit(ctx, c)
 	}
-	// Other requests had their turn in package api. A gateway's claim is not known as one until it is here.
-	if c.Surface == fsm.Surface_SURFACE_GATEWAY && n.newKeys.AwaitTurn() {
-		return rpc.Result{}, n.newKeys.Refuse()
+	if c.Surface == fsm.Surface_SURFACE_GATEWAY { // package api has checked the others
+		if err := n.CheckOverload(c, shed.NoTurn); err != nil {
+			return rpc.Result{}, err
+		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.RequestTimeout)
 	defer cancel()

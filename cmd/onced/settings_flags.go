@@ -152,7 +152,7 @@ func (c *serveCmd) knownNames() []string {
 
 func (c *serveCmd) apiConfig(node *cluster.Node, certificates *cert.Keeper, audit *httpserver.Audit, log *slog.Logger, metrics *prometheus.Registry) api.Config {
 	return api.Config{
-		Cluster: node, NewKeys: node.NewKeys(), TTL: c.Default.TTL, Lease: c.Lease,
+		Cluster: node, TTL: c.Default.TTL, Lease: c.Lease,
 		MaxBody: c.MaxBody, MaxWait: c.MaxWait, MaxInFlight: c.MaxInFlight, MaxInFlightPerNamespace: c.MaxInFlightPerNamespace, MaxWaiters: c.MaxWaiters,
 		IsOperator: certificates.IsOperator, Closed: c.TLS != "" && !c.TLSMigration, OpenMetrics: c.OpenMetrics, Names: c.knownNames(), Audit: audit,
 		Metrics: metrics, Log: log, AccessLog: c.AccessLog,

@@ -42,9 +42,22 @@ func NewGate(capacity int) *Gate {
 	return g
 }
 
-// AwaitTurn waits until the CPU has time for a request that may bring a new key. If it reports late, and the key does
-// turn out to be new, the caller must Refuse it.
-func (g *Gate) AwaitTurn() (late bool) { return g.turns.Await() }
+// Turn says how a request's wait for the CPU has ended.
+type Turn uint8
+
+const (
+	NoTurn Turn = iota // it has not waited yet
+	OnTime
+	Late // if its key turns out to be new, the caller must Refuse it
+)
+
+// AwaitTurn waits until the CPU has time for a request that may bring a new key.
+func (g *Gate) AwaitTurn() Turn {
+	if late := g.turns.Await(); late {
+		return Late
+	}
+	return OnTime
+}
 
 func (g *Gate) tooSlow(d delay) bool {
 	if d.waited <= overloadWait {
