@@ -195,15 +195,6 @@ func (p *Problem) UntilRecorded() *Problem {
 // restore.
 var LostInRestore = OutcomeUnknown.With("the cluster was restored from a backup, and the request may have run after that backup was taken: nothing was cancelled. Check its outcome with the service")
 
-// CreateKeyReused is KeyReused for POST /create, where a retry under a new key stores a second resource.
-// It names both causes, as the state machine does not report which one applies.
-var CreateKeyReused = KeyReused.With("another request was sent under this key. Use a new key only for a new request. If this is a retry, send the original data, " +
-	"or, if that changes with each try, the same fingerprint from the first request on. If this create runs behind a gateway or inside once, their claim holds the key: give the create's key a prefix")
-
-// ClaimKeyReused is KeyReused for the Key API, where a retry under a new key runs the work again.
-var ClaimKeyReused = KeyReused.With("another request was sent under this key: use a new key for a new request, but never for a retry, which must send the original fingerprint. " +
-	`If a create or a gateway has used this key, give the claim's key a fixed prefix, such as "mail:"`)
-
 // CompletedWith returns Completed for a request whose response had this status.
 func CompletedWith(status int) *Problem {
 	return Completed.WithField("original_status", []byte(strconv.Itoa(status)))
