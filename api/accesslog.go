@@ -3,11 +3,13 @@ package api
 import (
 	"errors"
 	"net/http"
+	"strings"
 	"time"
 
 	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/httpserver"
+	"github.com/onced/onced/internal/limits"
 	"github.com/onced/onced/internal/protocol"
 )
 
@@ -63,4 +65,24 @@ func (x *exchange) outcome() string {
 		}
 	}
 	return "ok"
+}
+
+// isOperatorAction reports whether a call that was allowed belongs in the audit log.
+func (x *exchange) isOperatorAction() bool {
+	exportsAll := x.route == "/resources" && x.query.Get("all_namespaces") == "true"
+	// Without TLS, every application is an operator without a name. Its deletes are ordinary traffic.
+	deletes := x.r.Method == http.MethodDelete && x.caller.GetRole() == Operator && x.caller.GetName() != ""
+	return x.access == Operator || x.query.Has("namespace") || exportsAll || deletes
+}
+
+// audited returns what the call is about, for the audit log: the hash of a key, or a node, token or
+// resource.
+func (x *exchange) audited() string {
+	switch {
+	case x.key != "":
+		return fsm.Key{Namespace: x.namespace, Key: x.key}.Hash()
+	case strings.HasPrefix(x.target, credentialPrefix) || len(x.target) > limits.MaxName:
+		return "" // probably a token that was pasted in the wrong place
+	}
+	return x.target
 }

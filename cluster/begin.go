@@ -23,6 +23,40 @@ import (
 //
 // fsm/fsm.proto explains the fields of commands and outcomes, and fsm/level.go the feature levels.
 
+// Replay decides a retry from this node's own state, or returns nil. Begin does that too. Call
+// Replay first only to skip work that a replay does not need, such as making the response of a CREATE.
+func (n *Node) Replay(c *fsm.Command) *fsm.Outcome {
+	if n.ready.checkRemoved() != nil {
+		return nil
+	}
+	n.duplicates.dropEmpty(c)
+	o, _ := n.local.decide(c) // nil after an error, which Begin reports
+	return n.met.count(o)
+}
+
+// NewKeys returns the gate at which creates and claims of new keys wait at this node.
+func (n *Node) NewKeys() *shed.Gate { return n.newKeys }
+
+// CheckOverload returns a *shed.Refusal if the key of c is new, and this node has no time for it. It first waits for the
+// request's turn at the CPU, unless the request has had it. Each kind of request takes its turn at another moment:
+//
+//	a create or claim over HTTP   before its body is read, so that it costs little while it waits
+//	a create on a link            once it is known to be no replay. One goroutine runs a link's replays
+//	                              in a row, and turns would cost each of them 15 % more CPU
+//	a gateway's claim             in Begin, once its key is known to be new
+func (n *Node) CheckOverload(c *fsm.Command, turn shed.Turn) error {
+	if turn == shed.NoTurn {
+		turn = n.newKeys.AwaitTurn()
+	}
+	if turn != shed.Late {
+		return nil
+	}
+	if rec, err := n.Lookup(c.Namespace, c.Key); rec != nil || err != nil { // Begin reports an error that lasts
+		return nil
+	}
+	return n.newKeys.Refuse()
+}
+
 // Begin runs a CLAIM, a CREATE or a CANCEL. Most retries are replayed from this node's own state
 // (local.go), everything else goes through the log.
 //
@@ -47,17 +81,6 @@ func (n *Node) Begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*
 		n.duplicates.note(c, o)
 	}
 	return o, err
-}
-
-// Replay decides a retry from this node's own state, or returns nil. Begin does that too. Call
-// Replay first only to skip work that a replay does not need, such as making the response of a CREATE.
-func (n *Node) Replay(c *fsm.Command) *fsm.Outcome {
-	if n.ready.checkRemoved() != nil {
-		return nil
-	}
-	n.duplicates.dropEmpty(c)
-	o, _ := n.local.decide(c) // nil after an error, which Begin reports
-	return n.met.count(o)
 }
 
 func (n *Node) begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*fsm.Outcome, error) {
@@ -108,25 +131,6 @@ func (n *Node) begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*
 	}
 }
 
-// replay reads the response of r from this node's own state, as it is too large for an outcome.
-// It returns nil if the record has expired or was forgotten since. Then c must begin again.
-func (n *Node) replay(ctx context.Context, c *fsm.Command, r rpc.Result) (*fsm.Outcome, error) {
-	ctx, cancel := context.WithTimeout(ctx, n.cfg.RequestTimeout)
-	defer cancel()
-	if err := n.waiters.awaitEntry(ctx, r.Index); err != nil {
-		return nil, &unavailable{lag: ErrBehind}
-	}
-	place := c.Place(r.Outcome)
-	rec, err := n.Lookup(place.Namespace, place.Key)
-	if err != nil {
-		return nil, fmt.Errorf("look up response: %w", err)
-	}
-	if rec == nil || rec.Fence != r.Outcome.Record.GetFence() {
-		return nil, nil
-	}
-	return &fsm.Outcome{Code: fsm.Code_REPLAY, Record: rec, Time: r.Outcome.Time, Former: r.Outcome.Former}, nil
-}
-
 // checkQuota returns ErrFull if the store is full and c needs a new key. Keys that have a record
 // keep working.
 func (n *Node) checkQuota(ctx context.Context, c *fsm.Command) error {
@@ -156,29 +160,6 @@ const (
 	minKeyWeight    = newKeysCapacity / (2 * maxBatchCommands)
 )
 
-// NewKeys returns the gate at which creates and claims of new keys wait at this node.
-func (n *Node) NewKeys() *shed.Gate { return n.newKeys }
-
-// CheckOverload returns a *shed.Refusal if the key of c is new, and this node has no time for it. It first waits for the
-// request's turn at the CPU, unless the request has had it. Each kind of request takes its turn at another moment:
-//
-//	a create or claim over HTTP   before its body is read, so that it costs little while it waits
-//	a create on a link            once it is known to be no replay. One goroutine runs a link's replays
-//	                              in a row, and turns would cost each of them 15 % more CPU
-//	a gateway's claim             in Begin, once its key is known to be new
-func (n *Node) CheckOverload(c *fsm.Command, turn shed.Turn) error {
-	if turn == shed.NoTurn {
-		turn = n.newKeys.AwaitTurn()
-	}
-	if turn != shed.Late {
-		return nil
-	}
-	if rec, err := n.Lookup(c.Namespace, c.Key); rec != nil || err != nil { // Begin reports an error that lasts
-		return nil
-	}
-	return n.newKeys.Refuse()
-}
-
 // commitBegin commits the command of Begin. known says whether this node has a record of its key. Only a new key waits
 // in line: the claim of a known one may be the clean-up of a grant that got lost, and a CANCEL ends work.
 func (n *Node) commitBegin(ctx context.Context, c *fsm.Command, known bool) (_ rpc.Result, err error) {
@@ -200,6 +181,25 @@ func (n *Node) commitBegin(ctx context.Context, c *fsm.Command, known bool) (_ r
 	}
 	defer func() { n.newKeys.Leave(ticket, err == nil) }()
 	return n.committer.commit(ctx, c)
+}
+
+// replay reads the response of r from this node's own state, as it is too large for an outcome.
+// It returns nil if the record has expired or was forgotten since. Then c must begin again.
+func (n *Node) replay(ctx context.Context, c *fsm.Command, r rpc.Result) (*fsm.Outcome, error) {
+	ctx, cancel := context.WithTimeout(ctx, n.cfg.RequestTimeout)
+	defer cancel()
+	if err := n.waiters.awaitEntry(ctx, r.Index); err != nil {
+		return nil, &unavailable{lag: ErrBehind}
+	}
+	place := c.Place(r.Outcome)
+	rec, err := n.Lookup(place.Namespace, place.Key)
+	if err != nil {
+		return nil, fmt.Errorf("look up response: %w", err)
+	}
+	if rec == nil || rec.Fence != r.Outcome.Record.GetFence() {
+		return nil, nil
+	}
+	return &fsm.Outcome{Code: fsm.Code_REPLAY, Record: rec, Time: r.Outcome.Time, Former: r.Outcome.Former}, nil
 }
 
 // duplicates counts and logs purchases that a customer has sent again under another key, for example

@@ -21,58 +21,6 @@ import (
 // frame, because an outcome with the same response and more fields must fit into a frame too.
 const MaxCommand = rpc.MaxFrame - 64<<10
 
-// Propose commits a command and returns its outcome. It sets c.NotAfter and c.Term, and c.RequestId
-// if that is empty.
-//
-// ErrUnavailable: the command may have been applied. The request has timed out, ctx has ended, or
-// the outcome may be wrong (maybeSettledBefore).
-//
-// The RELEASE of an undelivered grant then goes on in the background.
-//
-// After a command that forgets or erases, Propose waits until no reachable node replays the response. If
-// another node still may, one that erases returns ErrConflict.
-func (n *Node) Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error) {
-	if err := n.checkIntact(); err != nil {
-		return nil, err
-	}
-	if o, err := n.confirmStored(ctx, c); o != nil || err != nil {
-		return o, err
-	}
-	// A node that is cut off gives up early, so that the caller can try another. But the release of an
-	// undelivered grant (Undelivered) has no caller who could.
-	if !c.Undelivered {
-		var stop func()
-		ctx, stop = n.committer.untilCutOff(ctx)
-		defer stop()
-	}
-	r, err := n.committer.commit(ctx, c)
-	if c.Undelivered && errors.Is(err, ErrUnavailable) {
-		n.committer.keepReleasing(fsm.Key{Namespace: c.Namespace, Key: c.Key}, c.Fence)
-	}
-	if c.Withdraws() && r.Outcome.GetCode() == fsm.Code_OK {
-		ctx, cancel := context.WithTimeout(ctx, n.cfg.RequestTimeout)
-		defer cancel()
-		behind, err := n.committer.awaitAllApplied(ctx)
-		switch {
-		case c.Kind == fsm.Kind_FORGET: // it succeeds even if some node is behind
-		case err != nil:
-			return nil, err
-		case len(behind) > 0:
-			return nil, fmt.Errorf("%w: the response is erased, but %s may replay it until it has caught up: repeat the call after that", ErrConflict, strings.Join(behind, " or "))
-		}
-	}
-	return r.Outcome, err
-}
-
-// Barrier is ReadBarrier, and also waits until its own entry is applied. The stored state then has the
-// current time, which a backup needs.
-func (n *Node) Barrier(ctx context.Context) error {
-	if err := n.checkIntact(); err != nil {
-		return err
-	}
-	return n.committer.barrier(ctx)
-}
-
 // committer gets commands into the log, on whichever node leads.
 type committer struct {
 	*process // cfg and met
@@ -219,6 +167,58 @@ func (cm *committer) send(ctx context.Context, leader string, changed <-chan str
 func maybeSettledBefore(c *fsm.Command, o *fsm.Outcome) bool {
 	settles := c.Kind == fsm.Kind_COMPLETE || c.Kind == fsm.Kind_FAIL || c.Kind == fsm.Kind_RESOLVE && !c.Retry
 	return settles && (o.Code == fsm.Code_STALE_FENCE || o.Code == fsm.Code_NOT_FOUND)
+}
+
+// Propose commits a command and returns its outcome. It sets c.NotAfter and c.Term, and c.RequestId
+// if that is empty.
+//
+// ErrUnavailable: the command may have been applied. The request has timed out, ctx has ended, or
+// the outcome may be wrong (maybeSettledBefore).
+//
+// The RELEASE of an undelivered grant then goes on in the background.
+//
+// After a command that forgets or erases, Propose waits until no reachable node replays the response. If
+// another node still may, one that erases returns ErrConflict.
+func (n *Node) Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error) {
+	if err := n.checkIntact(); err != nil {
+		return nil, err
+	}
+	if o, err := n.confirmStored(ctx, c); o != nil || err != nil {
+		return o, err
+	}
+	// A node that is cut off gives up early, so that the caller can try another. But the release of an
+	// undelivered grant (Undelivered) has no caller who could.
+	if !c.Undelivered {
+		var stop func()
+		ctx, stop = n.committer.untilCutOff(ctx)
+		defer stop()
+	}
+	r, err := n.committer.commit(ctx, c)
+	if c.Undelivered && errors.Is(err, ErrUnavailable) {
+		n.committer.keepReleasing(fsm.Key{Namespace: c.Namespace, Key: c.Key}, c.Fence)
+	}
+	if c.Withdraws() && r.Outcome.GetCode() == fsm.Code_OK {
+		ctx, cancel := context.WithTimeout(ctx, n.cfg.RequestTimeout)
+		defer cancel()
+		behind, err := n.committer.awaitAllApplied(ctx)
+		switch {
+		case c.Kind == fsm.Kind_FORGET: // it succeeds even if some node is behind
+		case err != nil:
+			return nil, err
+		case len(behind) > 0:
+			return nil, fmt.Errorf("%w: the response is erased, but %s may replay it until it has caught up: repeat the call after that", ErrConflict, strings.Join(behind, " or "))
+		}
+	}
+	return r.Outcome, err
+}
+
+// Barrier is ReadBarrier, and also waits until its own entry is applied. The stored state then has the
+// current time, which a backup needs.
+func (n *Node) Barrier(ctx context.Context) error {
+	if err := n.checkIntact(); err != nil {
+		return err
+	}
+	return n.committer.barrier(ctx)
 }
 
 // barrier is Node.Barrier: it commits an entry without effect, and waits until that is applied here.

@@ -78,21 +78,6 @@ func (p *proposer) propose(pr proposal) {
 	p.mu.Unlock()
 }
 
-// setOpen opens or closes the proposer for commands. Closing reports the queued ones as not
-// applied, so their senders look for another leader. Once the node stops, it stays closed.
-func (p *proposer) setOpen(open bool) {
-	p.mu.Lock()
-	p.open = open && p.context.Err() == nil
-	var refused []proposal
-	if !p.open {
-		refused = p.queue.remove(func(int, proposal) bool { return true })
-	}
-	p.mu.Unlock()
-	for _, pr := range refused {
-		pr.done(rpc.Result{Verdict: rpc.NotApplied})
-	}
-}
-
 func (p *proposer) run() {
 	defer p.gatherTimer.Stop()
 	defer p.setOpen(false)
@@ -210,4 +195,19 @@ func verdictOf(err error) rpc.Verdict {
 		return rpc.NotApplied
 	}
 	return rpc.Unknown
+}
+
+// setOpen opens or closes the proposer for commands. Closing reports the queued ones as not
+// applied, so their senders look for another leader. Once the node stops, it stays closed.
+func (p *proposer) setOpen(open bool) {
+	p.mu.Lock()
+	p.open = open && p.context.Err() == nil
+	var refused []proposal
+	if !p.open {
+		refused = p.queue.remove(func(int, proposal) bool { return true })
+	}
+	p.mu.Unlock()
+	for _, pr := range refused {
+		pr.done(rpc.Result{Verdict: rpc.NotApplied})
+	}
 }
