@@ -72,7 +72,7 @@ func TestEachOrderIsChargedAndBookedOnceThroughAPythonORM(t *testing.T) {
 			d := newSchema(t)
 			p := proof.New(t, payments(t))
 			relay := newDatabaseRelay(t, p)
-			shop := newORMShop(t, stack, p.ShopAddr, relay.addr, p.ProviderAddr, d)
+			shop := newORMShop(t, stack, p.ShopAddr, relay.addr, p.ProcessorAddr, d)
 			d.exec(reportSteps)
 			p.Run(proof.Shop{Service: shop, Settings: "../" + example + "/gateway.yaml", Token: newToken, Database: relay, Rounds: 1})
 			d.wants("0", "SELECT count(*) FROM onced_ledger WHERE state = 'begun'")

@@ -54,7 +54,7 @@ func TestEachOrderIsChargedAndBookedOnceWhicheverProcessDies(t *testing.T) {
 			d := newDatabase(t, read(t, "../"+dir+"/schema.sql"), reportSteps)
 			p := proof.New(t, payments(t))
 			relay := newDatabaseRelay(t, p)
-			shop := newShop(t, dir, p.ShopAddr, d.url(relay.addr), p.ProviderAddr)
+			shop := newShop(t, dir, p.ShopAddr, d.url(relay.addr), p.ProcessorAddr)
 			p.Run(proof.Shop{Service: shop, Settings: "../" + dir + "/gateway.yaml", Token: newToken, Database: relay, Rounds: 1})
 			d.wants("0", "SELECT count(*) FROM onced_ledger WHERE state = 'begun'")
 		})
