@@ -19,9 +19,9 @@ import (
 // at once, so the others need not wait for the result. Back-offs double: 5 s, 10 s, 20 s, up to 5 minutes.
 //
 //	state     what leads to it                     during its back-off, a call asks it       the call that tests it
-//	working   responded                             (it has no back-off)
+//	working   responded                            (it has no back-off)
 //	late      missedDeadline of a working node,    after the nodes in turn; the last to      is sent
-//	          unless noteMiss spares it            response comes first
+//	          unless noteMiss spares it            respond comes first
 //	failing   silent, partitioned, or sent while   last; the first to end its back-off       is sent
 //	          the node is down                     comes first
 //	down      refused; the back-off is always 5 s  as one that is failing                    first asks for /readyz

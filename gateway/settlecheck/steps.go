@@ -115,7 +115,7 @@ func excerpt(body []byte, at int) string {
 // askWhileRunning asks about three requests while the service works on them: after a quarter, a
 // half and three quarters of the usual time. If the service crashed at that moment, the gateway
 // would get the same response later, and after "none" it lets a retry run. So the service may only
-// response "none" if it then refuses the request that it works on.
+// respond with "none" if it then refuses the request that it works on.
 func (t *check) askWhileRunning(ctx context.Context) (string, error) {
 	const clearlyLater = 100 * time.Millisecond // more than a busy machine delays a response
 	askedDuringWork := 0
