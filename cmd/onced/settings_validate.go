@@ -13,7 +13,7 @@ import (
 	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/configcheck"
 	"github.com/onced/onced/internal/input"
-	"github.com/onced/onced/internal/protocol"
+	"github.com/onced/onced/internal/limits"
 )
 
 // This file checks the values of the flags in settings_flags.go. Add(isWrong, names, message) notes an error
@@ -28,8 +28,8 @@ func (c *serveCmd) configErrors() configcheck.Errors {
 		return slices.Concat(c.wrong, m)
 	}
 	m := slices.Concat(c.wrong, c.sharedErrors(), c.tlsErrors(), c.clusterConfig(nil, nil, nil).ConfigErrors())
-	m.Add(c.Lease < 100*time.Millisecond || c.Lease > time.Hour, "lease", "--lease %v: use 100ms to 1h", c.Lease)
-	m.Add(c.MaxBody < 1<<10 || c.MaxBody > console.MaxBody, "max-body", "--max-body %d: use 1KiB to 16MiB", c.MaxBody)
+	m.Add(!limits.IsLease(c.Lease), "lease", "--lease %v: use %s", c.Lease, limits.LeaseRange)
+	m.Add(c.MaxBody < 1<<10 || c.MaxBody > limits.MaxBody, "max-body", "--max-body %d: use 1KiB to 16MiB", c.MaxBody)
 	m.Add(c.MaxStore != 0 && c.MaxStore < 64<<20, "max-store", "--max-store %d: use 0 for no limit, or at least 64MiB", c.MaxStore)
 	m.Add(c.SnapshotEntries < 1 || c.SnapshotEntries > 1<<20, "snapshot-entries", "--snapshot-entries %d: use 1 to 1048576", c.SnapshotEntries)
 	m.Add(c.TrailingLogs < 1 || c.TrailingLogs > 1<<20, "trailing-entries", "--trailing-entries %d: use 1 to 1048576", c.TrailingLogs)
@@ -72,7 +72,7 @@ func (c *sharedFlags) sharedErrors() (m configcheck.Errors) {
 	m.Add(c.DrainDelay < 0 || c.DrainDelay > maxDrainDelay, "drain-delay", "--drain-delay %v: use 0s to 15s", c.DrainDelay)
 	m.Add(c.ReqTimeout < 100*time.Millisecond || c.ReqTimeout > 5*time.Minute, "request-timeout", "--request-timeout %v: use 100ms to 5m", c.ReqTimeout)
 	m.Add((c.HTTPCert == "") != (c.HTTPKey == ""), "http-cert http-key", "--http-cert and --http-key must be set together")
-	m.Add(c.serviceName() != "" && !protocol.IsService(c.Service), "service", "--service %q: use 1 to %d letters, digits, '-', '_' or '.'", c.Service, protocol.MaxService)
+	m.Add(c.serviceName() != "" && !limits.IsName(c.Service), "service", "--service %q: use 1 to %d letters, digits, '-', '_' or '.'", c.Service, limits.MaxName)
 	if c.MetricsAddr != "" {
 		_, err := console.IsBeyondLoopback("--metrics-addr", c.MetricsAddr)
 		m.Check("metrics-addr", err)

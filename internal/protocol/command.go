@@ -2,10 +2,6 @@
 
 package protocol
 
-import (
-	"strings"
-)
-
 const (
 	// CommandType is the media type of an encoded message of package fsm, such as a command.
 	// Gateways that run beside their service exchange them with nodes.
@@ -37,17 +33,6 @@ type HeldKey struct {
 // TokenHeader is where callers of a gateway send their token, since Authorization is for the
 // service.
 const TokenHeader = "Onced-Token"
-
-// MaxService is the maximum length of a service's name, in bytes. A service is the application
-// behind a gateway.
-const MaxService = 64
-
-// IsService reports whether name can be that of a service: 1 to MaxService letters, digits, '-',
-// '_' or '.'.
-func IsService(name string) bool {
-	const allowed = "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789-_."
-	return name != "" && len(name) <= MaxService && strings.Trim(name, allowed) == ""
-}
 
 // ServiceNamespace returns the namespace in which the gateway of a service keeps the keys of a
 // caller. For the service orders and a caller with the namespace shop it is "orders/shop". Two

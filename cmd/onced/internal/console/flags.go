@@ -5,9 +5,6 @@ import (
 	"net"
 )
 
-// MaxBody is the highest --max-body.
-const MaxBody = 16 << 20
-
 var usualPort = map[string]string{ // suggested in error messages
 	"--nodes": "8001", "--http-addr": "8001", "--raft-addr": "7001", "--gateway-addr": "9001", "--listen": "9001", "--metrics-addr": "9101",
 }
