@@ -94,7 +94,7 @@ func (t *check) askUntilKnown(ctx context.Context, request string) (*serviceResp
 			if err := t.checkUsable(a, firstFence); err != nil {
 				return nil, err
 			}
-			if _, err := strconv.Atoi(a.outcome); err == nil || a.outcome == "none" {
+			if _, known := protocol.OutcomeStatus(a.outcome); known || a.outcome == "none" {
 				return a, nil
 			}
 		}

@@ -3,7 +3,10 @@ package protocol
 import (
 	"net/http"
 	"slices"
+	"strconv"
 	"strings"
+
+	"github.com/onced/onced/internal/limits"
 )
 
 // Meaning is what a service's response means for retries.
@@ -27,6 +30,13 @@ type ResponseRules struct {
 // it overrides the status: none says that nothing was done, and pending that the outcome is unknown.
 // So does any other value, which may be a misspelling of either. Clients do not get the header.
 const OutcomeHeader = "Onced-Outcome"
+
+// OutcomeStatus returns the status that a service names in OutcomeHeader after an outcome check. With
+// any other value than that or none, the outcome is still unknown.
+func OutcomeStatus(said string) (status int, ok bool) {
+	status, _ = strconv.Atoi(said)
+	return status, len(said) == 3 && limits.IsStatus(status)
+}
 
 func saysNone(h http.Header) bool { return strings.EqualFold(h.Get(OutcomeHeader), "none") }
 
