@@ -132,12 +132,6 @@ func (c *gatewayCmd) fileErrors() configcheck.Errors {
 	return errs
 }
 
-// has reports whether a setting was given.
-func (s *flagSet) has(name string) bool {
-	_, given := s.origins[name]
-	return given
-}
-
 // count returns "1 route" or "2 routes".
 func count(n int, what string) string {
 	if n == 1 {
