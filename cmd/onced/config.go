@@ -10,6 +10,7 @@ import (
 	"strings"
 	"unicode"
 
+	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/gateway"
 	"github.com/onced/onced/gateway/config"
@@ -62,9 +63,9 @@ func (c *configCheckCmd) check(s *console.Session) error {
 		}
 	}
 	if wrong > 0 {
-		return fmt.Errorf("%s: %s", c.File, count(wrong, "mistake"))
+		return fmt.Errorf("%s: %s", c.File, status.Counted(int64(wrong), "mistake"))
 	}
-	found := "no mistakes, " + count(len(settings.routes), "route")
+	found := "no mistakes, " + status.Counted(int64(len(settings.routes)), "route")
 	if settings.empty {
 		found = "it sets nothing, so a node would start with the defaults"
 	}
@@ -130,14 +131,6 @@ func (c *gatewayCmd) fileErrors() configcheck.Errors {
 		}
 	}
 	return errs
-}
-
-// count returns "1 route" or "2 routes".
-func count(n int, what string) string {
-	if n == 1 {
-		return "1 " + what
-	}
-	return fmt.Sprintf("%d %ss", n, what)
 }
 
 // parseFileOnly parses the file as if the command had no other settings. A setting whose value

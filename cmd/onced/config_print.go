@@ -27,13 +27,7 @@ type configPrintCmd struct {
 // Run prints the settings in force as a YAML file, with warnings as comments. It fails if serve
 // would not start.
 func (c *configPrintCmd) Run(s *console.Session) error {
-	errs := c.configErrors()
-	if _, wrong := c.splitErrors(errs); wrong == nil && c.ReadFiles {
-		if err := c.readFiles(); err != nil {
-			return err
-		}
-	}
-	return c.printSettings(s.Stdout, errs)
+	return c.print(s, &c.sharedFlags, c.configErrors(), c.readFiles)
 }
 
 type configGatewayCmd struct {
@@ -42,13 +36,7 @@ type configGatewayCmd struct {
 }
 
 func (c *configGatewayCmd) Run(s *console.Session) error {
-	errs := c.configErrors()
-	if _, wrong := c.splitErrors(errs); wrong == nil && c.ReadFiles {
-		if err := c.readFiles(); err != nil {
-			return err
-		}
-	}
-	return c.printSettings(s.Stdout, errs)
+	return c.print(s, &c.sharedFlags, c.configErrors(), c.readFiles)
 }
 
 // printSettings prints a line for each setting, with its origin, then the routes, what is in force on each, and the
@@ -136,6 +124,16 @@ func (r *appliedRoute) printInForce(out *strings.Builder) {
 // default, since a configuration is often checked on a host that does not have its secrets.
 type fileCheck struct {
 	ReadFiles bool `nosetting:"" help:"Also read the certificates, the token and the other secrets that the configuration names, and fail if one would prevent the start on this host."`
+}
+
+// print prints a configuration with the errors errs. With --read-files, readFiles must succeed first.
+func (f fileCheck) print(s *console.Session, c *sharedFlags, errs configcheck.Errors, readFiles func() error) error {
+	if _, wrong := c.splitErrors(errs); wrong == nil && f.ReadFiles {
+		if err := readFiles(); err != nil {
+			return err
+		}
+	}
+	return c.printSettings(s.Stdout, errs)
 }
 
 // readFiles reads the files that a node reads at its start, apart from its data.

@@ -58,7 +58,7 @@ func (c *sharedFlags) applyMemoryLimit(log *slog.Logger) memory {
 		return 0
 	}
 	m := memory(limit)
-	if _, set := c.origins["gateway-max-buffered"]; !set {
+	if !c.has("gateway-max-buffered") {
 		c.MaxBuffered = m.buffered(c.MaxBuffered)
 	}
 	m.limitHeap()

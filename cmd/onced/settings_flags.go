@@ -85,7 +85,7 @@ func (c *sharedFlags) AfterApply() error {
 			c.origins[flag.Name] = fromPreset(c.Default.Preset)
 		}
 	}
-	if _, set := c.origins[c.find("gateway-namespace").Name]; !set && c.Default.CallerURL != "" {
+	if !c.has(c.find("gateway-namespace").Name) && c.Default.CallerURL != "" {
 		c.Default.Namespace = config.CallerNamespace
 	}
 	return nil
