@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"slices"
 	"strings"
 	"text/tabwriter"
 	"unicode"
@@ -24,9 +23,6 @@ import (
 type TextWriter struct{ To io.Writer }
 
 func (w TextWriter) Write(p []byte) (int, error) {
-	if !slices.ContainsFunc(p, func(b byte) bool { return b < ' ' && b != '\n' || b > '~' }) {
-		return w.To.Write(p)
-	}
 	if _, err := io.WriteString(w.To, escapeControls(string(p), "\n\t")); err != nil {
 		return 0, err
 	}
@@ -45,17 +41,25 @@ func isControl(r rune) bool { return unicode.In(r, unicode.Cc, unicode.Cf, unico
 // escapeControls writes control characters as JSON does, except for those in keep. A byte that is
 // not UTF-8 becomes U+FFFD.
 func escapeControls(s, keep string) string {
+	if !utf8.ValidString(s) {
+		s = string([]rune(s))
+	}
 	var out strings.Builder
-	for _, r := range s {
-		if !isControl(r) || strings.ContainsRune(keep, r) {
-			out.WriteRune(r)
+	copied := 0
+	for i, r := range s {
+		if r >= ' ' && r <= '~' || !isControl(r) || strings.ContainsRune(keep, r) { // the first test is for speed
 			continue
 		}
+		out.WriteString(s[copied:i])
 		for _, unit := range utf16.AppendRune(nil, r) {
 			fmt.Fprintf(&out, `\u%04x`, unit)
 		}
+		copied = i + utf8.RuneLen(r)
 	}
-	return out.String()
+	if copied == 0 {
+		return s
+	}
+	return out.String() + s[copied:]
 }
 
 // NewTable begins a table with this heading. Tabs separate its columns, and Flush prints it.

@@ -2,6 +2,7 @@ package console
 
 import (
 	"os/exec"
+	"strings"
 	"testing"
 )
 
@@ -10,6 +11,21 @@ func TestThePathToPasteIsOneWord(t *testing.T) {
 		out, err := exec.Command("sh", "-c", "printf %s "+ShellQuoted(path)).Output()
 		if err != nil || string(out) != path {
 			t.Errorf("%q is written %s, which is %q: %v", path, ShellQuoted(path), out, err)
+		}
+	}
+}
+
+func TestTextWriterChangesOnlyControlsAndInvalidBytes(t *testing.T) {
+	for in, want := range map[string]string{
+		"Zoë\t😀\ufffd\n":      "Zoë\t😀\ufffd\n",
+		"\x1b[0m":             `\u001b[0m`,
+		"é\u202eé\x7f\u009b!": `é\u202eé\u007f\u009b!`,
+		"\U000e0001a":         `\udb40\udc01a`,
+		"a\x9b\xe2\x82\r":     "a\ufffd\ufffd\ufffd" + `\u000d`,
+	} {
+		var out strings.Builder
+		if n, err := (TextWriter{&out}).Write([]byte(in)); n != len(in) || err != nil || out.String() != want {
+			t.Errorf("%q is written as %q (%d, %v), want %q", in, &out, n, err, want)
 		}
 	}
 }

@@ -2,7 +2,7 @@ package ctl
 
 import (
 	"bytes"
-	"encoding/json"
+	"encoding/json/jsontext"
 	"errors"
 	"fmt"
 	"io"
@@ -65,16 +65,35 @@ func isFromNode(r nodeRequest, res *http.Response) (bool, error) {
 	if res.StatusCode == http.StatusNoContent || want.member == "" {
 		return res.StatusCode == http.StatusNoContent && want.noContent, nil
 	}
-	var body bytes.Buffer
-	var members map[string]json.RawMessage
-	err := json.NewDecoder(io.TeeReader(res.Body, &body)).Decode(&members)
-	res.Body.Close()
-	res.Body = io.NopCloser(&body)
-	if err == io.EOF || errors.As(err, new(*json.SyntaxError)) || errors.As(err, new(*json.UnmarshalTypeError)) { // empty, or no JSON object
+	var start bytes.Buffer // what the decoder has read. It stops at the member, so a large body is parsed only by the caller
+	d := jsontext.NewDecoder(io.TeeReader(res.Body, &start))
+	found, err := skipToMember(d, want.member)
+	if found && path == "/readyz" { // many servers have this path, with a status such as "ok"
+		var status jsontext.Value
+		status, err = d.ReadValue()
+		found = string(status) == `"ready"`
+	}
+	res.Body = struct {
+		io.Reader
+		io.Closer
+	}{io.MultiReader(&start, res.Body), res.Body}
+	if err == io.EOF || errors.As(err, new(*jsontext.SyntacticError)) { // empty, or no JSON
 		return false, nil
 	}
-	if path == "/readyz" { // many servers have this path, with a status such as "ok"
-		return string(members[want.member]) == `"ready"`, err
+	return found, err
+}
+
+// skipToMember reads up to the value of a member, and reports whether d has an object with that member.
+func skipToMember(d *jsontext.Decoder, name string) (bool, error) {
+	if token, err := d.ReadToken(); token.Kind() != '{' {
+		return false, err
 	}
-	return members[want.member] != nil, err
+	for {
+		if token, err := d.ReadToken(); token.Kind() != '"' || token.String() == name {
+			return token.Kind() == '"', err
+		}
+		if err := d.SkipValue(); err != nil {
+			return false, err
+		}
+	}
 }

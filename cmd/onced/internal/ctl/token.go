@@ -3,7 +3,6 @@ package ctl
 import (
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -50,10 +49,7 @@ func (t *target) changeToken(s *console.Session, method, path string, body, out 
 	if out == nil {
 		return nil
 	}
-	if err := json.NewDecoder(res.Body).Decode(out); err != nil {
-		return fmt.Errorf("read response: %w", err)
-	}
-	return nil
+	return decodeResponse(res, out)
 }
 
 // printSecret sends a request that creates a secret. It prints only the secret, so that a script
