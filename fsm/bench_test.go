@@ -158,6 +158,24 @@ func BenchmarkLookup(b *testing.B) {
 	})
 }
 
+// BenchmarkListOfARareState lists the keys in a state that none of 20,000 completed keys has.
+func BenchmarkListOfARareState(b *testing.B) {
+	benchmark(b, func(b *testing.B, r *rig) {
+		for i := range 20_000 {
+			r.do(create(fmt.Sprint(i), fmt.Sprint(i), key(fmt.Sprint(i))))
+		}
+		for _, state := range []State{State_CLAIMED, State_CANCELLED} {
+			b.Run(state.String(), func(b *testing.B) {
+				for b.Loop() {
+					if listed, _, err := r.List("ns", ListQuery{State: state, Limit: 100}); err != nil || len(listed) > 0 {
+						b.Fatal(listed, err)
+					}
+				}
+			})
+		}
+	})
+}
+
 // benchmark runs bench on a machine over each store. In "generations" nearly all keys are in old
 // generations.
 func benchmark(b *testing.B, bench func(*testing.B, *rig)) {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"iter"
 	"strings"
 	"sync"
 	"testing"
@@ -266,5 +267,29 @@ func TestFind(t *testing.T) {
 	leave()
 	if found, _, err := r.Find(left, isK, Key{}, 3); len(found) > 0 || err != nil {
 		t.Errorf("for a client that has left, Find returns %v, %v", found, err)
+	}
+}
+
+// unscannable is a store whose scans fail.
+type unscannable struct{ Store }
+
+func (unscannable) Scan(_, _ []byte) iter.Seq2[Pair, error] {
+	return func(yield func(Pair, error) bool) { yield(Pair{}, errDisk) }
+}
+
+func TestAListScansNothingForAStateThatNoKeyHas(t *testing.T) {
+	r := newRig(t)
+	r.do(create("A", "id", key("created")))
+	r.Machine.store = unscannable{r.store}
+	for _, state := range []State{State_CLAIMED, State_UNKNOWN} {
+		if got, more, err := r.List("ns", ListQuery{State: state, Limit: 10}); len(got) > 0 || more || err != nil {
+			t.Errorf("%v: listed are %v, more: %t, %v", state, got, more, err)
+		}
+	}
+	r.Machine.store = r.store
+	r.do(claim("B", key("lapsed")))
+	r.at(1000).do(&Command{Kind: Kind_READ})
+	if got, _, err := r.List("ns", ListQuery{State: State_UNKNOWN, Limit: 10}); len(got) != 1 || err != nil {
+		t.Errorf("before the sweep, listed are %v, %v", got, err)
 	}
 }

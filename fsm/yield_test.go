@@ -11,6 +11,8 @@ import (
 func TestLongReadsLetRequestsRun(t *testing.T) {
 	keys, namespaces, bodies := newRig(t), newRig(t), newRig(t)
 	keys.fill(1, 12_000)
+	keys.now -= 20_000                                            // so that the keys have not expired
+	keys.expect(claim("other", namespace("other")), Code_GRANTED) // with no claim at all, a list would read nothing
 	for n := range 400 {
 		namespaces.expect(create(fmt.Sprint(n), "id", namespace(fmt.Sprint("tenant-", n))), Code_CREATED)
 	}
