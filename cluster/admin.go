@@ -23,7 +23,7 @@ import (
 // voteTimeout.
 func (n *Node) AddNode(ctx context.Context, id, addr string, voter bool) error {
 	if !limits.IsName(id) {
-		return fmt.Errorf("%w: node id %q: use 1 to 64 of A-Z a-z 0-9 . _ -", ErrInvalidNode, id)
+		return fmt.Errorf("%w: node id %q: %s", ErrInvalidNode, id, peer.IDRule)
 	}
 	if err := checkAddr(addr); err != nil {
 		return fmt.Errorf("%w: raft address: %w", ErrInvalidNode, err)

@@ -103,7 +103,7 @@ func (c Config) withDefaults() Config {
 // blame if it holds, and the message.
 func (c Config) ConfigErrors() (m configcheck.Errors) {
 	c.RaftAdvertise = cmp.Or(c.RaftAdvertise, c.RaftAddr)
-	m.Add(!limits.IsName(c.NodeID), "node-id", "node id %q: use 1 to 64 of A-Z a-z 0-9 . _ -", c.NodeID)
+	m.Add(!limits.IsName(c.NodeID), "node-id", "node id %q: %s", c.NodeID, peer.IDRule)
 	m.Add(c.DataDir == "", "data-dir", "no data directory: set --data-dir")
 	m = append(m, c.addrErrors()...)
 	m.Add(c.Profile != "lan" && c.Profile != "wan", "raft-profile", "raft profile %q: use lan or wan", c.Profile)
@@ -134,7 +134,7 @@ func (c Config) addrErrors() (m configcheck.Errors) {
 func (c Config) peerErrors() (m configcheck.Errors) {
 	ids, addrs := map[string]bool{}, map[string]bool{}
 	for _, p := range c.Peers {
-		m.Add(!limits.IsName(p.ID), "peers", "peer id %q: use 1 to 64 of A-Z a-z 0-9 . _ -", p.ID)
+		m.Add(!limits.IsName(p.ID), "peers", "peer id %q: %s", p.ID, peer.IDRule)
 		err := checkAddr(p.Addr)
 		m.Add(err != nil, "peers", "peer %s: %w", p.ID, err)
 		m.Add(ids[p.ID], "peers", "peer %s is listed twice", p.ID)

@@ -129,22 +129,13 @@ func Check(file io.Reader) (Info, error) {
 	return b.info, err
 }
 
-// Size returns the size of the backup that begins with start, or 0 if start is too short.
-func Size(start io.Reader) int64 {
+// ReadHead describes a backup from its beginning alone, and so does not check it.
+func ReadHead(start io.Reader) (Info, error) {
 	b, err := open(start)
 	if err != nil {
-		return 0
+		return Info{}, err
 	}
-	return b.info.Size
-}
-
-// ClusterID returns the id of the cluster from which a backup was taken. It reads only the head.
-func ClusterID(file io.Reader) (string, error) {
-	b, err := open(file)
-	if err != nil {
-		return "", err
-	}
-	return b.info.ClusterID, nil
+	return b.info, nil
 }
 
 // ErrNoBackup is the error for a file that does not begin as a backup does.

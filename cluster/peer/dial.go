@@ -9,9 +9,7 @@ import (
 	"time"
 )
 
-// This file is the dialing side of a Transport. The dialer looks a peer up in its roster, its copy of
-// the cluster's node table. It connects, and says who it is and whom it expects (the preface). Both
-// ends are named by id and incarnation, a random number that identifies a data directory.
+// This file is the dialing side of a Transport.
 
 // dial connects to the node want, and waits to be accepted. If it refuses, the error is a *Refusal.
 // An empty id or incarnation in want matches any.

@@ -93,7 +93,7 @@ func NewDir(name, nodeID string, saved []byte, keep Keeper) (*Dir, error) {
 // the directory, or if it belongs to another node.
 func OpenDir(path, nodeID string) (*Dir, error) {
 	if !limits.IsName(nodeID) {
-		return nil, fmt.Errorf("open data directory %s: node id %q is not 1 to %d of A-Z a-z 0-9 . _ -", path, nodeID, limits.MaxName)
+		return nil, fmt.Errorf("open data directory %s: node id %q: %s", path, nodeID, IDRule)
 	}
 	if err := makePrivate(path); err != nil {
 		return nil, fmt.Errorf("open data directory %s: %w", path, err)
@@ -310,9 +310,6 @@ func decodeStrictly(data []byte, into any) error {
 	}
 	return nil
 }
-
-// ClusterID returns the cluster that the directory belongs to, or nil.
-func (d *Dir) ClusterID() []byte { return d.identity().Cluster.bytes() }
 
 // Incarnation returns the random number that identifies the directory.
 func (d *Dir) Incarnation() []byte { return d.identity().Incarnation.bytes() }

@@ -177,8 +177,8 @@ func TestBindStoresARosterOnceAndForGood(t *testing.T) {
 	if got := d.identity().roster; got.Cluster != r.Cluster || fmt.Sprint(got.Nodes) != fmt.Sprint(r.Nodes) {
 		t.Errorf("stored %v, want %v", got, r)
 	}
-	if string(d.ClusterID()) != string(r.Cluster[:]) || d.identity().Joined {
-		t.Errorf("the directory says %x, joined %v", d.ClusterID(), d.identity().Joined)
+	if d.identity().Cluster != r.Cluster || d.identity().Joined {
+		t.Errorf("the directory says %v, joined %v", d.identity().Cluster, d.identity().Joined)
 	}
 	if err := d.bind(r, false); err != nil {
 		t.Errorf("the same again: %v", err)
@@ -215,7 +215,7 @@ func TestBindRefusesARosterThatIsNotThisDirectorys(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) { wantError(t, bind(tt.cluster, tt.nodes), tt.word) })
 	}
-	if d.ClusterID() != nil {
+	if d.identity().formed() {
 		t.Error("the directory belongs to a cluster")
 	}
 }

@@ -77,8 +77,7 @@ func (t *Transport) formRounds(ctx context.Context, bootstrap bool) error {
 
 // formRound tries once to form a cluster. It asks every other node of the list who it is. Suppose
 // n1 gets a response from both n2 and n3. Then it knows id, address and incarnation of all three.
-// (An incarnation is a random number that identifies a data directory.) These are the roster of the
-// new cluster, and their hash is its id. n2 and n3 compute the same, so no election is needed.
+// These are the roster of the new cluster, and their hash is its id. n2 and n3 compute the same, so no election is needed.
 //
 // Only responses of the same round count, because n2 may have lost its disk since an earlier one.
 // bootstrap is true if the operator has called Bootstrap. A node with Config.AwaitBootstrap forms

@@ -10,7 +10,7 @@ import (
 
 // A hello is a short connection on which one node asks another who it is, and to which cluster it
 // belongs. Nodes use it to form a cluster (form.go), to add a node (join.go), and to check that they
-// still belong to theirs (CheckPeers). A node's roster is its copy of the cluster's node table.
+// still belong to theirs (CheckPeers).
 
 // Hello is what a node says about itself when a peer asks: the exported part of the message hello.
 type Hello struct {

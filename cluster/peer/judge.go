@@ -9,8 +9,7 @@ import (
 
 // This file decides which connections a node accepts. The dialer is the node that connects, and the
 // acceptor the one that listens. The dialer begins with a preface (wire.go), which says who it is and
-// whom it expects. judge compares that with the acceptor's roster, its copy of the cluster's node
-// table. A node must match by id and by incarnation, a random number that identifies its data directory.
+// whom it expects. judge compares that with the acceptor's roster. A node must match by id and by incarnation.
 
 // Code says why a connection was refused.
 type Code byte

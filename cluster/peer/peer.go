@@ -157,7 +157,7 @@ func checkList(list []Peer) error {
 	}
 	for i, p := range list {
 		if !limits.IsName(p.ID) {
-			return fmt.Errorf("node id %q is not 1 to %d of A-Z a-z 0-9 . _ -", p.ID, limits.MaxName)
+			return fmt.Errorf("node id %q: %s", p.ID, IDRule)
 		}
 		if !validAddr(p.Addr) {
 			return fmt.Errorf("address %q of %s is not host:port", p.Addr, p.ID)
@@ -170,6 +170,9 @@ func checkList(list []Peer) error {
 	}
 	return nil
 }
+
+// IDRule tells an operator which node ids are valid (limits.IsName).
+const IDRule = "use 1 to 64 of A-Z a-z 0-9 . _ -"
 
 func validAddr(addr string) bool {
 	unprintable := func(r rune) bool { return r <= ' ' || r > '~' }

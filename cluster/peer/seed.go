@@ -37,7 +37,7 @@ const (
 // made.
 func CreateSeeded(path, nodeID, stateDir string, fill func(dir string) (seed [32]byte, err error)) error {
 	if !limits.IsName(nodeID) {
-		return fmt.Errorf("node id %q is not 1 to %d of A-Z a-z 0-9 . _ -", nodeID, limits.MaxName)
+		return fmt.Errorf("node id %q: %s", nodeID, IDRule)
 	}
 	if err := checkUnused(path, stateDir); err != nil {
 		return err

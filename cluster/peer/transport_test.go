@@ -353,7 +353,7 @@ func TestListThatCannotWorkIsRefused(t *testing.T) {
 	d := mustOpenDir(t, t.TempDir(), "n1")
 	for word, list := range map[string][]Peer{
 		"host:port":    {{"n1", "a:1"}, {"n2", "b"}},
-		"not 1 to 64":  {{"n1", "a:1"}, {"n 2", "b:1"}},
+		"use 1 to 64":  {{"n1", "a:1"}, {"n 2", "b:1"}},
 		"listed twice": {{"n1", "a:1"}, {"n1", "b:1"}},
 	} {
 		_, err := Listen(Config{Dir: d, Addr: "a:1", Peers: list})

@@ -13,8 +13,7 @@ import (
 )
 
 // A connection between two nodes begins with a frame from each side: the dialer's preface, and the
-// acceptor's response. Integers are big endian. A byte with the length precedes each id. An incarnation
-// is a random number that identifies a node's data directory.
+// acceptor's response. Integers are big endian. A byte with the length precedes each id.
 //
 //	dialer:   "onced" version length16 | purpose id incarnation[16] cluster[16] index64 want-id want-incarnation[16]
 //	acceptor: "onced" version length16 | code id incarnation[16] reason (the rest)

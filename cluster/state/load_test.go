@@ -30,7 +30,7 @@ func TestLoadedStateBeginsAnewBehindAConfigurationThatNoLogHas(t *testing.T) {
 	}
 	servers := raft.Configuration{Servers: []raft.Server{{ID: "m1", Address: "127.0.0.1:2"}}}
 	check(t, s.InitCluster(servers))
-	before, err := s.Hash()
+	before, _, err := s.HashWithMeta()
 	check(t, err)
 
 	// It is on disk, and belongs to a log that is empty or begins after it.
@@ -50,7 +50,7 @@ func TestLoadedStateBeginsAnewBehindAConfigurationThatNoLogHas(t *testing.T) {
 
 	// After a restart it is founded already.
 	check(t, s.InitCluster(raft.Configuration{}))
-	if after, err := s.Hash(); err != nil || after != before {
+	if after, _, err := s.HashWithMeta(); err != nil || after != before {
 		t.Errorf("founding it again changed it (%v)", err)
 	}
 	rec, err := s.Lookup("default", "create-40")

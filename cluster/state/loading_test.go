@@ -76,7 +76,7 @@ func TestNothingIsAppliedOrReadBeforeTheStoreHasLoaded(t *testing.T) {
 
 func wantHash(t *testing.T, s *State, want string) {
 	t.Helper()
-	got, err := s.Hash()
+	got, _, err := s.HashWithMeta()
 	check(t, err)
 	if hex.EncodeToString(got[:]) != want {
 		t.Errorf("the state has hash %x, want %s", got, want)

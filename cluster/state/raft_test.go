@@ -113,13 +113,13 @@ func testRaftRunsOnIt(t *testing.T, kind string) {
 	// snapshot shortens the log up to there.
 	for range 3 {
 		check(t, leader.raft.Snapshot().Error())
-		before, err := leader.state.Hash()
+		before, _, err := leader.state.HashWithMeta()
 		check(t, err)
 		leader.stop(t)
 		leader.start(t)
 		eventually.True(t, "n1 to lead", lead)
 		check(t, leader.raft.Barrier(0).Error())
-		if after, err := leader.state.Hash(); err != nil || after != before {
+		if after, _, err := leader.state.HashWithMeta(); err != nil || after != before {
 			t.Fatalf("the state has changed in a restart, %v", err)
 		}
 	}
@@ -154,9 +154,9 @@ func (n *node) catchUp(t *testing.T, leader *node) {
 		got := n.state.Applied()
 		return got == want
 	})
-	want, err := leader.state.Hash()
+	want, _, err := leader.state.HashWithMeta()
 	check(t, err)
-	if got, err := n.state.Hash(); err != nil || got != want {
+	if got, _, err := n.state.HashWithMeta(); err != nil || got != want {
 		t.Fatalf("the states differ, %v", err)
 	}
 }

@@ -61,13 +61,7 @@ func (s *State) Due(now int64) (since int64, due bool, err error) {
 	return since, due, err
 }
 
-// Hash reads all keys, and operators ask every node for it. So like a scrub, it only reports damage.
-func (s *State) Hash() (sum [32]byte, err error) {
-	sum, _, err = s.HashWithMeta()
-	return sum, err
-}
-
-// HashWithMeta also returns the Meta of the state that was hashed.
+// HashWithMeta reads all keys, and operators ask every node for it. So like a scrub, it only reports damage.
 func (s *State) HashWithMeta() (sum [32]byte, meta *fsm.Meta, err error) {
 	live, err := s.acquire()
 	if err != nil {

@@ -112,9 +112,9 @@ func wantJournal(t *testing.T, s *State, last uint64) {
 	wantApplied(t, s, last)
 	other := openState(t, filepath.Join(t.TempDir(), "other"))
 	other.ApplyBatch(journal(t, 1, last))
-	want, err := other.Hash()
+	want, _, err := other.HashWithMeta()
 	check(t, err)
-	got, err := s.Hash()
+	got, _, err := s.HashWithMeta()
 	check(t, err)
 	if got != want {
 		t.Fatal("the state is another than the journal makes")
@@ -286,7 +286,7 @@ func TestCloseSyncs(t *testing.T) {
 func TestSnapshotCountsRaftsOwnEntries(t *testing.T) {
 	s := openState(t, filepath.Join(t.TempDir(), "state"))
 	s.ApplyBatch(journal(t, 1, 10))
-	before, err := s.Hash()
+	before, _, err := s.HashWithMeta()
 	check(t, err)
 	persist(t, s, 12, 5)
 	if index := s.Applied(); index != 10 {
@@ -296,7 +296,7 @@ func TestSnapshotCountsRaftsOwnEntries(t *testing.T) {
 	if index, term := after.Applied(), after.applied.Load().term; index != 12 || term != 5 {
 		t.Errorf("applied entry %d of term %d, want 12 of 5", index, term)
 	}
-	if hash, err := after.Hash(); err != nil || hash != before {
+	if hash, _, err := after.HashWithMeta(); err != nil || hash != before {
 		t.Errorf("the state has changed, %v", err)
 	}
 	s.ApplyBatch(journal(t, 13, 20))

@@ -50,5 +50,6 @@ func clusterOfBackup(path string) (string, error) {
 		return "", err
 	}
 	defer f.Close()
-	return backup.ClusterID(f)
+	info, err := backup.ReadHead(f)
+	return info.ClusterID, err
 }

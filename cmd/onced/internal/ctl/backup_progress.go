@@ -52,7 +52,8 @@ func (p *progress) ofNode(ctx context.Context, alive func()) context.Context {
 func (p *progress) Write(b []byte) (int, error) {
 	if p.size == 0 && p.read < backup.MaxHead {
 		p.start = append(p.start, b...)
-		p.size = backup.Size(bytes.NewReader(p.start))
+		info, _ := backup.ReadHead(bytes.NewReader(p.start)) // it fails until the whole head is there
+		p.size = info.Size
 	}
 	p.read += int64(len(b))
 	p.printf("Reading the backup: %d of %d MiB", p.read>>20, p.size>>20)
