@@ -129,7 +129,7 @@ func TestANamespaceHasAsManyClaimsInFlightAsItMay(t *testing.T) {
 	}
 }
 
-func TestANewKeyWithoutRoomIsRefused(t *testing.T) {
+func TestANewKeyOverTheQuotaIsRefused(t *testing.T) {
 	s := newService(t)
 	s.node.err = cluster.ErrFull
 	s.send("POST", "/v1/keys/k/claim", "").wantsProblem(507, "quota-exceeded")

@@ -13,7 +13,7 @@ import (
 )
 
 // command sends a command like a gateway. headers are alternating names and values.
-func (s *service) command(c *fsm.Command, headers ...string) *answer {
+func (s *service) command(c *fsm.Command, headers ...string) *response {
 	s.t.Helper()
 	body, err := c.MarshalVT()
 	if err != nil {
@@ -23,7 +23,7 @@ func (s *service) command(c *fsm.Command, headers ...string) *answer {
 }
 
 // outcome returns the outcome of a command, and checks its code.
-func (a *answer) outcome(want fsm.Code) *fsm.Outcome {
+func (a *response) outcome(want fsm.Code) *fsm.Outcome {
 	a.t.Helper()
 	a.wants(200).wantsHeader("Content-Type", protocol.CommandType).wantsHeader(protocol.ClusterHeader, fmt.Sprint("; level=", fsm.FeatureLevel, "; ttl=86400")) // the cluster is "test"
 	o := new(fsm.Outcome)
@@ -59,7 +59,7 @@ func TestAGatewayRunsCommands(t *testing.T) {
 	done := write(fsm.Kind_COMPLETE)
 	done.Response = fsm.NewResponse(201, nil, []byte("done"))
 	if o := s.command(done).outcome(fsm.Code_OK); o.Record.Response != nil || o.Record.ExpiresAt == 0 {
-		t.Errorf("a completion is answered with %v", o.Record)
+		t.Errorf("a completion gets %v", o.Record)
 	}
 	if o := s.command(gatewayClaim()).outcome(fsm.Code_REPLAY); string(o.Record.Response.Body) != "done" {
 		t.Errorf("the replay is %v", o.Record)

@@ -117,7 +117,7 @@ func TestMediaTypes(t *testing.T) {
 		{"two", []string{"Content-Type", "application/json", "Content-Type2", ""}, true, true},
 		{"gzip", []string{"Content-Type", "application/json", "Content-Encoding", "gzip"}, false, false},
 	}
-	check := func(t *testing.T, a *answer, ok bool) {
+	check := func(t *testing.T, a *response, ok bool) {
 		t.Helper()
 		if !ok {
 			a.wantsProblem(415, "unsupported-media-type")
@@ -162,7 +162,7 @@ func TestRequestsOfPagesOfAnotherOriginAreRefused(t *testing.T) {
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
 			s := newService(t)
-			for _, a := range []*answer{
+			for _, a := range []*response{
 				s.send("POST", "/create", `{"idempotencyKey":"k","data":1}`, tt.headers...),
 				s.send("POST", "/v1/keys/a/claim", "", tt.headers...),
 				s.send("DELETE", "/v1/keys/a?force=true", "", tt.headers...),
@@ -184,7 +184,7 @@ func TestRequestsOfPagesOfAnotherOriginAreRefused(t *testing.T) {
 }
 
 // every sends one request of each kind that needs the cluster.
-func (s *service) every(visit func(*answer)) {
+func (s *service) every(visit func(*response)) {
 	s.t.Helper()
 	for _, call := range [][3]string{
 		{"POST", "/create", `{"idempotencyKey":"secret-key","data":"secret-data"}`},
@@ -219,7 +219,7 @@ func TestWithoutAQuorumEverythingIsUnavailable(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) { // time stands still, however slow the machine is
 				s := newService(t)
 				s.node.err = err
-				s.every(func(a *answer) {
+				s.every(func(a *response) {
 					t.Helper()
 					if p := a.wantsHeader("Retry-After", "1").wantsProblem(503, "unavailable"); p["retryable"] != true {
 						t.Errorf("problem %v is not retryable", p)
@@ -237,13 +237,13 @@ func TestAFailureIsLoggedOnceAndToldToNoClient(t *testing.T) {
 	s := newService(t)
 	s.node.err = errBroken
 	calls := 0
-	s.every(func(a *answer) {
+	s.every(func(a *response) {
 		t.Helper()
 		calls++
 		a.wantsProblem(500, "internal")
 		for _, secret := range []string{"secret", "fire", "goroutine", ".go"} {
 			if strings.Contains(a.body, secret) {
-				t.Errorf("the answer tells %q: %s", secret, a.body)
+				t.Errorf("the response tells %q: %s", secret, a.body)
 			}
 		}
 	})
@@ -261,19 +261,19 @@ func TestAFailureIsLoggedOnceAndToldToNoClient(t *testing.T) {
 
 func TestAllWellIsNotLogged(t *testing.T) {
 	s := newService(t)
-	s.every(func(*answer) {})
+	s.every(func(*response) {})
 	if s.log.Len() > 0 {
 		t.Errorf("log:\n%s", s.log)
 	}
 }
 
-func TestAPanicIsAnswered(t *testing.T) {
+func TestAPanicGetsAResponse(t *testing.T) {
 	s := newService(t)
 	s.node.inBegin = func() { panic("secret-key in a panic") }
 	a := s.post("claim", "")
 	a.wantsProblem(500, "internal")
 	if strings.Contains(a.body, "panic") || strings.Contains(a.body, "goroutine") {
-		t.Errorf("the answer tells of it: %s", a.body)
+		t.Errorf("the response tells of it: %s", a.body)
 	}
 	if log := s.log.String(); strings.Count(log, "level=ERROR") != 1 || !strings.Contains(log, "claim") {
 		t.Errorf("log:\n%s", log)
@@ -290,7 +290,7 @@ func TestNoErrorTellsWhatIsStored(t *testing.T) {
 	s.send("POST", "/v1/keys/secret-claim/claim", `{"on_lapse":"block"}`).wants(201)
 	s.send("POST", "/v1/keys/secret-failed/claim", `{"on_lapse":"block"}`).wants(201)
 	s.send("POST", "/v1/keys/secret-failed/fail", `{"fence":4}`).wants(200)
-	for _, a := range []*answer{
+	for _, a := range []*response{
 		s.send("POST", "/create", `{"idempotencyKey":"secret-key","data":1}`),
 		s.send("POST", "/create", `{"idempotencyKey":"another","data":{"email":"secret-data"}}`),
 		s.send("POST", "/v1/keys/secret-other/claim", ""),
@@ -302,22 +302,22 @@ func TestNoErrorTellsWhatIsStored(t *testing.T) {
 		s.send("GET", "/v1/keys/secret%20key", ""),
 	} {
 		if a.status < 400 || strings.Contains(a.body, "secret") {
-			t.Errorf("answer %d %s", a.status, a.body)
+			t.Errorf("response %d %s", a.status, a.body)
 		}
 	}
 }
 
 func TestARecordWhoseBodyWasNotKeptIsGone(t *testing.T) {
-	response := fsm.NewResponse(201, nil, []byte("x"))
-	response.Body, response.BodyDropped = nil, true
-	kept, err := respond.ResponseOf(&fsm.Outcome{Code: fsm.Code_REPLAY, Record: &fsm.Record{Response: response}})
+	dropped := fsm.NewResponse(201, nil, []byte("x"))
+	dropped.Body, dropped.BodyDropped = nil, true
+	kept, err := respond.ResponseOf(&fsm.Outcome{Code: fsm.Code_REPLAY, Record: &fsm.Record{Response: dropped}})
 	if err == nil {
 		err = kept.Send(httptest.NewRecorder(), httptest.NewRequest("POST", "/create", nil), "k", protocol.Pages{})
 	}
 	w := httptest.NewRecorder()
 	respond.ProblemOf(err).Write(w)
-	p := (&answer{t, w.Code, w.Header(), w.Body.String()}).wantsProblem(410, "response-not-kept")
-	if p["original_status"] != 201.0 || p["original_digest"] != fmt.Sprintf("%x", response.Digest) || p["retryable"] != false {
+	p := (&response{t, w.Code, w.Header(), w.Body.String()}).wantsProblem(410, "response-not-kept")
+	if p["original_status"] != 201.0 || p["original_digest"] != fmt.Sprintf("%x", dropped.Digest) || p["retryable"] != false {
 		t.Errorf("problem %v", p)
 	}
 }

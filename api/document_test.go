@@ -100,8 +100,8 @@ func (s *service) documented(r *http.Request) *openapi3filter.RequestValidationI
 // each call, and some tests get the same response a thousand times.
 var checkedResponses sync.Map
 
-// checkDocumented checks an answer against openapi.yaml. Fuzz tests turn this off (unchecked).
-func (s *service) checkDocumented(r *http.Request, a *answer) {
+// checkDocumented checks a response against openapi.yaml. Fuzz tests turn this off (unchecked).
+func (s *service) checkDocumented(r *http.Request, a *response) {
 	s.t.Helper()
 	if s.unchecked || a.status == http.StatusMethodNotAllowed {
 		return
@@ -120,11 +120,11 @@ func (s *service) checkDocumented(r *http.Request, a *answer) {
 		Options: call.Options,
 	})
 	if err != nil {
-		s.t.Errorf("%s %s answers what is not documented: %v\n%d %v\n%s", r.Method, r.URL, err, a.status, a.header, a.body)
+		s.t.Errorf("%s %s responds with what is not documented: %v\n%d %v\n%s", r.Method, r.URL, err, a.status, a.header, a.body)
 	}
 	for _, name := range contractHeaders { // ValidateResponse allows undocumented headers
 		if a.header.Get(name) != "" && !hasHeader(call.Route.Operation, a.status, name) {
-			s.t.Errorf("%s %s answers %d with the header %s, which is not documented", r.Method, r.URL, a.status, name)
+			s.t.Errorf("%s %s responds with %d with the header %s, which is not documented", r.Method, r.URL, a.status, name)
 		}
 	}
 }

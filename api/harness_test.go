@@ -276,7 +276,7 @@ func (n *node) Backup(ctx context.Context, w io.Writer, progress fsm.Progress) e
 	return cmp.Or(n.backupErr, ctx.Err())
 }
 
-// service is the API of a node. Every answer, and every accepted request, is checked against
+// service is the API of a node. Every response, and every accepted request, is checked against
 // openapi.yaml.
 type service struct {
 	t       testing.TB
@@ -314,8 +314,8 @@ func newService(t testing.TB, change ...func(*Config)) *service {
 	return s
 }
 
-// answer is the answer to a request.
-type answer struct {
+// response is the response to a request.
+type response struct {
 	t      testing.TB
 	status int
 	header http.Header
@@ -323,7 +323,7 @@ type answer struct {
 }
 
 // send sends a request. headers are alternating names and values.
-func (s *service) send(method, path, body string, headers ...string) *answer {
+func (s *service) send(method, path, body string, headers ...string) *response {
 	s.t.Helper()
 	r := httptest.NewRequest(method, path, strings.NewReader(body))
 	if body != "" {
@@ -342,7 +342,7 @@ func (s *service) send(method, path, body string, headers ...string) *answer {
 	return a
 }
 
-func (s *service) serve(r *http.Request) *answer {
+func (s *service) serve(r *http.Request) *response {
 	s.t.Helper()
 	w := httptest.NewRecorder()
 	if s.gone {
@@ -355,12 +355,12 @@ func (s *service) serve(r *http.Request) *answer {
 	for name, values := range w.Result().Header {
 		header[http.CanonicalHeaderKey(name)] = values
 	}
-	a := &answer{s.t, w.Code, header, w.Body.String()}
+	a := &response{s.t, w.Code, header, w.Body.String()}
 	s.checkDocumented(r, a)
 	return a
 }
 
-func (a *answer) wants(status int) *answer {
+func (a *response) wants(status int) *response {
 	a.t.Helper()
 	if a.status != status {
 		a.t.Fatalf("status %d, want %d: %s", a.status, status, a.body)
@@ -368,8 +368,8 @@ func (a *answer) wants(status int) *answer {
 	return a
 }
 
-// wantsProblem checks that the answer is a problem of this type, and returns it.
-func (a *answer) wantsProblem(status int, slug string) map[string]any {
+// wantsProblem checks that the response is a problem of this type, and returns it.
+func (a *response) wantsProblem(status int, slug string) map[string]any {
 	a.t.Helper()
 	a.wants(status)
 	var p map[string]any
@@ -389,7 +389,7 @@ func (a *answer) wantsProblem(status int, slug string) map[string]any {
 }
 
 // wantsHeader checks a header. "" means that it must be absent.
-func (a *answer) wantsHeader(name, value string) *answer {
+func (a *response) wantsHeader(name, value string) *response {
 	a.t.Helper()
 	if got := a.header.Get(name); got != value {
 		a.t.Fatalf("%s: %q, want %q", name, got, value)
@@ -398,7 +398,7 @@ func (a *answer) wantsHeader(name, value string) *answer {
 }
 
 // json returns the body, decoded.
-func (a *answer) json() map[string]any {
+func (a *response) json() map[string]any {
 	a.t.Helper()
 	var v map[string]any
 	if err := json.Unmarshal([]byte(a.body), &v); err != nil {
@@ -408,7 +408,7 @@ func (a *answer) json() map[string]any {
 }
 
 // fence returns the fence of a granted claim.
-func (a *answer) fence() int {
+func (a *response) fence() int {
 	a.t.Helper()
 	f, ok := a.wants(http.StatusCreated).json()["fence"].(float64)
 	if !ok {

@@ -16,7 +16,7 @@ import (
 const startStamp = "2023-11-14T22:13:20.000Z"
 
 // post sends a call of the Key API on the key "k".
-func (s *service) post(call, body string, headers ...string) *answer {
+func (s *service) post(call, body string, headers ...string) *response {
 	s.t.Helper()
 	return s.send("POST", "/v1/keys/k/"+call, body, headers...)
 }

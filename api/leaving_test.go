@@ -32,16 +32,16 @@ func (s *service) leave(end func(*net.TCPConn) error) string {
 	if err := end(conn.(*net.TCPConn)); err != nil {
 		s.t.Fatal(err)
 	}
-	answer, _ := io.ReadAll(conn) // an error if nothing is open
+	response, _ := io.ReadAll(conn) // an error if nothing is open
 	<-over
 	s.node.inBegin = nil
-	return string(answer)
+	return string(response)
 }
 
 func TestWhoClosesItsSendingSideGetsItsClaim(t *testing.T) {
 	s := newService(t)
-	if answer := s.leave((*net.TCPConn).CloseWrite); !strings.HasPrefix(answer, "HTTP/1.1 201 ") || !strings.HasSuffix(answer, `"repeated":false}`) {
-		t.Errorf("answer %q", answer)
+	if response := s.leave((*net.TCPConn).CloseWrite); !strings.HasPrefix(response, "HTTP/1.1 201 ") || !strings.HasSuffix(response, `"repeated":false}`) {
+		t.Errorf("response %q", response)
 	}
 	s.post("complete", `{"fence":1,"response":{"status":200}}`).wants(200)
 }
@@ -60,7 +60,7 @@ func TestAClaimWhoseClientHasGoneIsTakenBack(t *testing.T) {
 func TestWhatWasAskedForIsDoneThoughTheClientMayHaveGone(t *testing.T) {
 	s := newService(t)
 	s.gone = true
-	s.every(func(a *answer) {
+	s.every(func(a *response) {
 		t.Helper()
 		if a.status >= 500 {
 			t.Errorf("status %d: %s", a.status, a.body)

@@ -12,7 +12,7 @@ import (
 // gatewayNamespace is a namespace as a gateway creates them.
 const gatewayNamespace = "header:x-tenant:0123456789abcdef0123456789abcdef"
 
-// failedInGateway makes the outcome of a key unknown, like a gateway whose upstream gave no answer.
+// failedInGateway makes the outcome of a key unknown, like a gateway whose upstream gave no response.
 func (s *service) failedInGateway(namespace, key string) {
 	s.t.Helper()
 	fence := s.node.apply(&fsm.Command{
@@ -46,7 +46,7 @@ func TestAnOperatorSettlesKeysOfAnotherNamespace(t *testing.T) {
 			s.failedInGateway(gatewayNamespace, "k")
 			a := s.send(tt.method, tt.path, tt.body).wants(tt.status)
 			if tt.status == 200 && tt.method != http.MethodHead && !strings.Contains(a.body, `"key":"k","namespace":"`+gatewayNamespace+`"`) {
-				t.Errorf("answer %s", a.body)
+				t.Errorf("response %s", a.body)
 			}
 			left, err := s.node.Lookup(gatewayNamespace, "k")
 			if err != nil || left.GetState() != tt.left {

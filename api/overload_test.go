@@ -17,7 +17,7 @@ func TestARefusedKeyIsToldWhenToReturn(t *testing.T) {
 	late, full := newService(t), newService(t)
 	late.node.refusal, full.node.err = refusal, refusal
 	const create = `{"idempotencyKey":"k","data":1}`
-	for _, a := range []*answer{late.post("claim", ""), late.send("POST", "/create", create), full.post("claim", ""), full.send("POST", "/create", create)} {
+	for _, a := range []*response{late.post("claim", ""), late.send("POST", "/create", create), full.post("claim", ""), full.send("POST", "/create", create)} {
 		if p := a.wantsHeader("Retry-After", "7").wantsProblem(http.StatusServiceUnavailable, "overloaded"); p["retryable"] != true {
 			t.Errorf("not retryable: %v", p)
 		}

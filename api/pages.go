@@ -18,7 +18,7 @@ var openAPI []byte
 //go:embed ui
 var uiFiles embed.FS
 
-// The operators' web page, /ui/, is a single answer, with its style and scripts inline.
+// The operators' web page, /ui/, is a single response, with its style and scripts inline.
 var (
 	uiStyle  = joinUI("page.css")
 	uiScript = joinUI("base.js", "keys.js", "cluster.js", "load.js", "headline.js", "main.js")
@@ -62,7 +62,7 @@ func (s *server) openAPI(x *exchange) error {
 	return x.send(http.StatusOK, "application/yaml", openAPI)
 }
 
-// livez serves GET /livez. An answer means that the process is running.
+// livez serves GET /livez. Any response means that the process is running.
 func (s *server) livez(x *exchange) error {
 	return x.sendJSON(http.StatusOK, []byte(`{"status":"live"}`))
 }
@@ -75,7 +75,7 @@ func (s *server) readyz(x *exchange) error {
 	return x.sendJSON(http.StatusOK, []byte(`{"status":"ready"}`))
 }
 
-// checkReady reports whether the node is ready. If not, it sends the answer itself. It returns no
+// checkReady reports whether the node is ready. If not, it sends the response itself. It returns no
 // error, because errors are logged, and probes come all the time.
 func (s *server) checkReady(x *exchange) bool {
 	err := s.cluster.Ready()

@@ -89,10 +89,10 @@ type faults struct {
 func (f *faults) Helper()               {}
 func (f *faults) Errorf(string, ...any) { f.found++ }
 
-func TestAnAnswerThatIsNotDocumentedIsNoticed(t *testing.T) {
+func TestAResponseThatIsNotDocumentedIsNoticed(t *testing.T) {
 	s := newService(t)
 	good := s.post("claim", "").wants(201)
-	for name, bad := range map[string]*answer{
+	for name, bad := range map[string]*response{
 		"a status":              {t, 299, good.header, good.body},
 		"a field":               {t, 201, good.header, strings.Replace(good.body, "{", `{"x":1,`, 1)},
 		"a missing field":       {t, 201, good.header, `{}`},

@@ -29,7 +29,7 @@ func (s *service) wantsFound(field, value, want string) {
 	}
 }
 
-func (a *answer) wantsDetail(status int, slug string, parts ...string) {
+func (a *response) wantsDetail(status int, slug string, parts ...string) {
 	a.t.Helper()
 	detail := a.wantsProblem(status, slug)["detail"].(string)
 	for _, part := range parts {

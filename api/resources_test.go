@@ -72,7 +72,7 @@ func TestOnlyAnOperatorListsTheResourcesOfAllNamespaces(t *testing.T) {
 
 func TestAResourceIsDeleted(t *testing.T) {
 	s := newService(t, withUnique("email"))
-	create := func(key string) *answer {
+	create := func(key string) *response {
 		return s.send("POST", "/create", `{"data": {"email": "a"}}`, "Idempotency-Key", key)
 	}
 	first := create("first").wants(201)
@@ -81,7 +81,7 @@ func TestAResourceIsDeleted(t *testing.T) {
 	for range 2 {
 		s.send("DELETE", path, "").wants(204)
 	}
-	for key, want := range map[string]*answer{"first": first, "duplicate": duplicate} {
+	for key, want := range map[string]*response{"first": first, "duplicate": duplicate} {
 		again := create(key).wants(want.status).wantsHeader("Idempotent-Replayed", "true").wantsHeader("Location", want.header.Get("Location"))
 		if again.body != want.body {
 			t.Errorf("the retry of %s gets %s, want %s", key, again.body, want.body)

@@ -10,7 +10,7 @@ import (
 
 func TestAClaimOfTheSamePurchase(t *testing.T) {
 	s := newService(t)
-	claim := func(key, fields string, headers ...string) *answer {
+	claim := func(key, fields string, headers ...string) *response {
 		t.Helper()
 		return s.send("POST", "/v1/keys/"+key+"/claim", `{"same":"purchase 7",`+fields+`}`, headers...)
 	}
@@ -50,12 +50,12 @@ func TestAClaimOfTheSamePurchase(t *testing.T) {
 
 func TestCancelOfAKey(t *testing.T) {
 	s := newService(t)
-	cancel := func(key string) *answer { t.Helper(); return s.send("POST", "/v1/keys/"+key+"/cancel", "") }
+	cancel := func(key string) *response { t.Helper(); return s.send("POST", "/v1/keys/"+key+"/cancel", "") }
 	if got := cancel("k").wants(200).json(); got["state"] != "cancelled" {
 		t.Errorf("a free key becomes %v", got)
 	}
 	if got := s.post("claim", `{"fingerprint":"f"}`).wants(200).json(); got["state"] != "completed" || got["response"].(map[string]any)["status"] != 409.0 {
-		t.Errorf("its request is answered with %v", got)
+		t.Errorf("its request gets %v", got)
 	}
 	s.send("POST", "/create", `{"idempotencyKey":"k","data":1}`).wantsProblem(409, "cancelled")
 	for state, want := range map[string]int{"cancelled": 1, "completed": 0, "": 1} {

@@ -92,7 +92,7 @@ func (x *exchange) otherService() error {
 	return protocol.Forbidden.With(fmt.Sprintf("the token is only for gateways with --service %s", x.caller.Service))
 }
 
-// createToken serves POST /v1/tokens. f keeps mistakes in the body's fields, for f.end to report.
+// createToken serves POST /v1/tokens. f keeps errors in the body's fields, for f.end to report.
 func (s *server) createToken(x *exchange) error {
 	f := s.readFields(x)
 	name, role := f.text("name", ""), f.text("role", "client")
@@ -204,7 +204,7 @@ func (s *server) changeToken(x *exchange, c *fsm.Command) error {
 	return nil
 }
 
-// Tokens is the answer of GET /v1/tokens.
+// Tokens is the response to GET /v1/tokens.
 type Tokens struct {
 	Tokens []Token `json:"tokens"`
 	// UsesSince says since when uses of tokens (LastUsedAt) are known. It is 0 if a node did not report.

@@ -20,13 +20,13 @@ func newClosedService(t *testing.T) *service {
 }
 
 // as sends a request with a credential.
-func (s *service) as(secret, method, path, body string) *answer {
+func (s *service) as(secret, method, path, body string) *response {
 	s.t.Helper()
 	return s.send(method, path, body, "Authorization", "Bearer "+secret)
 }
 
-// secret returns the secret in an answer.
-func (a *answer) secret(status int) string {
+// secret returns the secret in a response.
+func (a *response) secret(status int) string {
 	a.t.Helper()
 	secret, _ := a.wants(status).wantsHeader("Cache-Control", "no-store").json()["token"].(string)
 	return secret

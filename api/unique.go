@@ -61,7 +61,7 @@ func (s *server) checkNewField(name string, force bool, fields int) error {
 	case fields >= MaxUniqueFields:
 		return protocol.Conflict.With(fmt.Sprintf("the cluster has %d unique fields, and allows %d: remove one first", fields, MaxUniqueFields))
 	}
-	why := newFieldMistake(name)
+	why := whyBadNewField(name)
 	if why == "" || force {
 		return nil
 	}
@@ -71,8 +71,8 @@ func (s *server) checkNewField(name string, force bool, fields int) error {
 	return wrongValue("field", name, why+`. If your data really has this name, add it with --force, or "force":true`)
 }
 
-// newFieldMistake is jsonbody.WhyBadUniqueField for a single name. Unlike those of --unique, it was not split at commas, nor trimmed.
-func newFieldMistake(name string) string {
+// whyBadNewField is jsonbody.WhyBadUniqueField for a single name. Unlike those of --unique, it was not split at commas, nor trimmed.
+func whyBadNewField(name string) string {
 	switch {
 	case jsonbody.IsSeveralNames(name):
 		return "it is read as a single name: add each field on its own"
@@ -113,7 +113,7 @@ func knownFields(fields cluster.UniqueFields) string {
 func (s *server) hold(x *exchange, field string) error {
 	err := s.cluster.AwaitUnique(x.context(), field)
 	if err != nil {
-		respond.MarkHeld(x.ResponseWriter)
+		respond.NoteHeld(x.ResponseWriter)
 	}
 	return err
 }

@@ -39,9 +39,9 @@ func (s *service) listen(change ...func(*http.Server)) string {
 	return l.Addr().String()
 }
 
-// raw sends bytes and returns the answer, or nil if the connection is closed without one. The
+// raw sends bytes and returns the response, or nil if the connection is closed without one. The
 // server must do one of the two.
-func (s *service) raw(addr, request string) *answer {
+func (s *service) raw(addr, request string) *response {
 	s.t.Helper()
 	conn, err := net.Dial("tcp", addr)
 	if err != nil {
@@ -54,17 +54,17 @@ func (s *service) raw(addr, request string) *answer {
 	}
 	res, err := http.ReadResponse(bufio.NewReader(conn), nil)
 	if errors.Is(err, os.ErrDeadlineExceeded) {
-		s.t.Fatal("neither an answer nor the end of the connection")
+		s.t.Fatal("neither a response nor the end of the connection")
 	}
 	if err != nil {
 		return nil
 	}
 	defer res.Body.Close()
 	body, err := io.ReadAll(res.Body)
-	if err != nil && res.ContentLength >= 0 { // otherwise net/http answers, and may close the connection with unread bytes of the request
+	if err != nil && res.ContentLength >= 0 { // otherwise net/http responds, and may close the connection with unread bytes of the request
 		s.t.Fatal(err)
 	}
-	return &answer{s.t, res.StatusCode, res.Header, string(body)}
+	return &response{s.t, res.StatusCode, res.Header, string(body)}
 }
 
 const jsonK = `{"idempotencyKey":"k","data":1}` // 31 bytes
@@ -74,7 +74,7 @@ func TestRequestsOnTheWire(t *testing.T) {
 	tests := []struct {
 		name, request string
 		status        int
-		slug          string // the slug of onced's problem; "" if net/http answers
+		slug          string // the slug of onced's problem; "" if net/http responds
 		claimed       bool
 	}{
 		{"a good one", head + "Content-Length: 31\r\n\r\n" + jsonK, 201, "", true},
@@ -117,7 +117,7 @@ func TestRequestsOnTheWire(t *testing.T) {
 			s := newService(t)
 			a := s.raw(s.listen(), tt.request)
 			if a == nil {
-				t.Fatal("closed without an answer")
+				t.Fatal("closed without a response")
 			}
 			if tt.slug != "" {
 				a.wantsProblem(tt.status, tt.slug)
@@ -168,7 +168,7 @@ func TestASlowBodyClaimsNothing(t *testing.T) {
 	addr := s.listen(func(server *http.Server) { server.ReadTimeout = 50 * time.Millisecond })
 	a := s.raw(addr, "POST /create HTTP/1.1\r\nHost: x\r\nContent-Length: 100\r\n\r\n"+jsonK)
 	if a == nil {
-		t.Fatal("closed without an answer")
+		t.Fatal("closed without a response")
 	}
 	if p := a.wantsProblem(408, "request-timeout"); p["retryable"] != true {
 		t.Errorf("got %v", p)
@@ -185,7 +185,7 @@ func TestHalfAHeaderIsGivenUp(t *testing.T) {
 	}
 	addr := s.listen(func(server *http.Server) { server.ReadHeaderTimeout = 50 * time.Millisecond })
 	if a := s.raw(addr, "POST /create HTTP/1.1\r\nHost: x\r\n"); a != nil && a.status < 400 {
-		t.Errorf("answer %d", a.status)
+		t.Errorf("response %d", a.status)
 	}
 }
 
@@ -263,7 +263,7 @@ func TestAWaitMayOutlastTheTimeToReadARequest(t *testing.T) {
 	began := time.Now()
 	a := s.raw(addr, "POST /v1/keys/k/claim HTTP/1.1\r\nHost: x\r\nPrefer: wait=1\r\nContent-Length: 2\r\n\r\n{}")
 	if a == nil {
-		t.Fatal("closed without an answer")
+		t.Fatal("closed without a response")
 	}
 	a.wantsHeader("Preference-Applied", "wait=1").wantsProblem(409, "in-progress")
 	if took := time.Since(began); took < time.Second {
@@ -278,10 +278,10 @@ func TestAConnectionServesManyRequests(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	answers := bufio.NewReader(conn)
+	responses := bufio.NewReader(conn)
 	for _, body := range []string{jsonK, `{"bad":1}`, ``, jsonK} {
 		fmt.Fprintf(conn, "POST /create HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", len(body), body)
-		res, err := http.ReadResponse(answers, nil)
+		res, err := http.ReadResponse(responses, nil)
 		if err != nil {
 			t.Fatal(err)
 		}

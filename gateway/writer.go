@@ -124,7 +124,7 @@ func (w *responseWriter) closeGently() {
 // refuse sends one of the gateway's own errors.
 func (w *responseWriter) refuse(p *protocol.Problem) {
 	if p == protocol.UpstreamUnreachable {
-		respond.MarkUnsent(w.ResponseWriter)
+		respond.NoteUnsent(w.ResponseWriter)
 	}
 	w.pages.Allow(w.Header())
 	switch {

@@ -19,7 +19,7 @@ import (
 
 const levelParameter, ttlParameter = "; level=", "; ttl="
 
-// FormatCluster returns the value of protocol.ClusterHeader in the answers of a node with Meta m, such as
+// FormatCluster returns the value of protocol.ClusterHeader in the responses of a node with Meta m, such as
 // "0198c0de-0000-7000-8000-000000000001; level=5".
 func FormatCluster(m *fsm.Meta) string {
 	return status.FormatID(m.ClusterId) + levelParameter + strconv.FormatUint(uint64(m.FeatureLevel), 10)

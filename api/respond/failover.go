@@ -31,17 +31,17 @@ func WithFailover(next http.Handler, cutOff func() bool) http.Handler {
 	})
 }
 
-// MarkUnsent says that the error which w is about to get leaves no trace: the service could not be
+// NoteUnsent says that the error which w is about to get leaves no trace: the service could not be
 // reached, and the key is free. So a load balancer may send the request to another gateway.
-func MarkUnsent(w http.ResponseWriter) {
+func NoteUnsent(w http.ResponseWriter) {
 	if fw, ok := w.(*failoverWriter); ok {
 		fw.unsent = true
 	}
 }
 
-// MarkHeld says that the 503 which w is about to get ends the wait for a unique field. The node is healthy, so a
+// NoteHeld says that the 503 which w is about to get ends the wait for a unique field. The node is healthy, so a
 // load balancer must not avoid it.
-func MarkHeld(w http.ResponseWriter) {
+func NoteHeld(w http.ResponseWriter) {
 	if fw, ok := w.(*failoverWriter); ok {
 		fw.held = true
 	}
@@ -53,8 +53,8 @@ type failoverWriter struct {
 	mode     string           // the header's value
 	failover cluster.Failover // the cluster finds it in the context, and notes there if it gave up
 	cutOff   func() bool
-	unsent   bool // see MarkUnsent
-	held     bool // see MarkHeld
+	unsent   bool // see NoteUnsent
+	held     bool // see NoteHeld
 	bodiless bool // see protocol.FailoverNginxNodes
 }
 

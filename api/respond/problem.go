@@ -1,4 +1,4 @@
-// Package respond turns outcomes and errors into HTTP, for the API and the gateway: the error answers, and
+// Package respond turns outcomes and errors into HTTP, for the API and the gateway: the error responses, and
 // the replay of recorded responses. Anything that package client also needs is in package protocol.
 package respond
 
@@ -22,7 +22,7 @@ var ErrGatewayRefused = errors.New("the nodes refuse this gateway")
 
 const tryElsewhere = ": send the same request again, to another node or later"
 
-// ProblemOf returns the problem to answer with after err. For an unknown error that is Internal.
+// ProblemOf returns the problem to respond with after err. For an unknown error that is Internal.
 func ProblemOf(err error) *protocol.Problem {
 	if refusal, ok := errors.AsType[*shed.Refusal](err); ok {
 		p := protocol.Overloaded.With(refusal.Error() + ": this try has stored or claimed nothing, but an earlier one may have. Wait for as long as Retry-After says, and send the same request again, with the same key")

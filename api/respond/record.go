@@ -12,9 +12,9 @@ import (
 
 // This file turns a recorded response into the response to a retry.
 
-// ResponseOf returns the answer to a request from the response in o's record. If the body was too
-// large to keep, the answer has Dropped set, and the digest of the response if the record has one.
-// After a replay, the record shares a large body with the answer (shared.go).
+// ResponseOf returns the response in o's record, ready to send. If the body was too
+// large to keep, the result has Dropped set, and its digest if the record has one.
+// After a replay, the record shares a large body with the result (shared.go).
 func ResponseOf(o *fsm.Outcome) (*protocol.Response, error) {
 	response := o.Record.GetResponse()
 	a := Retention(o)
@@ -41,7 +41,7 @@ func ForResponse(r *fsm.Record) *fsm.Record {
 	return &fsm.Record{ExpiresAt: r.ExpiresAt, Response: r.Response}
 }
 
-// Retention returns an Answer that only says how long o's record is still kept, and whether it is a replay.
+// Retention returns a Response that only says how long o's record is still kept, and whether it is a replay.
 func Retention(o *fsm.Outcome) *protocol.Response {
 	return &protocol.Response{Left: o.Record.Remaining(o.Time), Replayed: o.Code == fsm.Code_REPLAY}
 }

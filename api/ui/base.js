@@ -107,10 +107,10 @@ function keep(value) {
   } catch {}
 }
 
-// ask sends a request to the node, and returns the status and the JSON of the answer. timeout is in milliseconds.
+// ask sends a request to the node, and returns the status and the JSON of the response. timeout is in milliseconds.
 async function ask(path, body, timeout = 15000) {
   const headers = token() ? { Authorization: "Bearer " + token() } : {};
   if (body) headers["Content-Type"] = "application/json";
-  const answer = await fetch("../" + path, { method: body ? "POST" : "GET", body: body && JSON.stringify(body), cache: "no-store", headers, signal: AbortSignal.timeout(timeout) });
-  return { status: answer.status, ok: answer.ok, body: await answer.json().catch(() => ({})) };
+  const response = await fetch("../" + path, { method: body ? "POST" : "GET", body: body && JSON.stringify(body), cache: "no-store", headers, signal: AbortSignal.timeout(timeout) });
+  return { status: response.status, ok: response.ok, body: await response.json().catch(() => ({})) };
 }

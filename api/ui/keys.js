@@ -58,7 +58,7 @@ function card(r) {
   return e;
 }
 
-let blocked = {}; // the last answer about the keys that need a decision
+let blocked = {}; // the last response about the keys that need a decision
 let maxCards = 4; // how many of them are shown
 
 // listBlocked returns as many pages of the blocked keys as the cards need, as one response.
@@ -104,7 +104,7 @@ function fault({ headers, body }) {
 
 const inWords = ({ status, headers, body }) => "status " + status + ", " + (headers["Content-Type"] ?? "no Content-Type") + ", and " + (body ? "the body above" : "an empty body");
 
-const errorOf = answer => answer.body.detail || "The node responded with " + answer.status + ".";
+const errorOf = response => response.body.detail || "The node responded with " + response.status + ".";
 
 const actions = { done: "Record a response", again: "Allow a retry", check: "Ask the service" };
 const successes = { done: "The response is recorded.", again: "The next retry runs.", check: "An outcome check is requested." };
@@ -196,15 +196,15 @@ let checked; // the record for which an outcome check was requested last, until 
 
 // showChecked shows the result of that check below the search form, since the key's card has then left the blocked keys.
 async function showChecked() {
-  const r = checked, answer = r && await ask(keyPath(r) + inNamespace(r), undefined, 5000).catch(() => undefined);
-  if (!answer || r !== checked || (answer.ok ? needsDecision(answer.body) : answer.status !== 404)) return;
+  const r = checked, response = r && await ask(keyPath(r) + inNamespace(r), undefined, 5000).catch(() => undefined);
+  if (!response || r !== checked || (response.ok ? needsDecision(response.body) : response.status !== 404)) return;
   checked = undefined;
-  put(at("verdict"), [make("p", {}, "The key ", code(r.key), " is no longer blocked" + (answer.ok ? ":" : ". It has no record now, so the next retry runs."))]);
-  put(at("found"), answer.ok ? [card(answer.body)] : []);
+  put(at("verdict"), [make("p", {}, "The key ", code(r.key), " is no longer blocked" + (response.ok ? ":" : ". It has no record now, so the next retry runs."))]);
+  put(at("found"), response.ok ? [card(response.body)] : []);
 }
 
 // ranTwice returns a warning for each request that was completed in several namespaces. Equal fingerprints mean the same
-// request. An answer of 4xx is left out, since it refused the request: a 401 and then a 201 is one charge.
+// request. A 4xx is left out, since it refused the request: a 401 and then a 201 is one charge.
 function ranTwice(records) {
   const done = records.filter(r => r.state === "completed" && r.fingerprint && Math.floor(r.response?.status / 100) !== 4);
   return groups(done, r => r.fingerprint).filter(same => same.length > 1).map(same => make("div", { className: "twice" },
@@ -237,16 +237,16 @@ async function search() {
   say("Searching…");
   const look = path => ask(path, undefined, 60000).catch(() => ({ body: { detail: "The node is not responding." } }));
   const mayBeOperation = /^[0-9a-f]{8}([0-9a-f]{24})?$/.test(wanted.key); // only the search of all namespaces finds those
-  let answer = wanted.namespace ? await look(keyPath(wanted) + inNamespace(wanted)) : undefined;
-  if (!answer || answer.status === 404 && mayBeOperation) answer = await look("v1/keys?all_namespaces=true&key=" + encodeURIComponent(wanted.key));
-  if (answer.status === 403 && !wanted.namespace) answer = await look(keyPath(wanted)); // all namespaces are for operators
+  let response = wanted.namespace ? await look(keyPath(wanted) + inNamespace(wanted)) : undefined;
+  if (!response || response.status === 404 && mayBeOperation) response = await look("v1/keys?all_namespaces=true&key=" + encodeURIComponent(wanted.key));
+  if (response.status === 403 && !wanted.namespace) response = await look(keyPath(wanted)); // all namespaces are for operators
   if (mine !== searches) return;
-  const found = (answer.ok ? answer.body.keys ?? [answer.body] : []).filter(r => !wanted.namespace || r.namespace === wanted.namespace);
-  const note = found.length ? (answer.body.next ? "The first " : "") + plural(found.length, "record", "records") + " as of " + clock(Date.now()) + ":"
-    : answer.ok ? "No record of this idempotency key in " + (wanted.namespace || "any namespace") + ". The key was never used, or its record has expired or was removed, so the request may still have been processed."
-    : errorOf(answer);
-  const restored = answer.body.restored_at ? [make("p", { className: "wait" },
-    "The cluster was restored at about " + clock(answer.body.restored_at) + ". Requests that came after the backup have no record: check them in your service.")] : [];
+  const found = (response.ok ? response.body.keys ?? [response.body] : []).filter(r => !wanted.namespace || r.namespace === wanted.namespace);
+  const note = found.length ? (response.body.next ? "The first " : "") + plural(found.length, "record", "records") + " as of " + clock(Date.now()) + ":"
+    : response.ok ? "No record of this idempotency key in " + (wanted.namespace || "any namespace") + ". The key was never used, or its record has expired or was removed, so the request may still have been processed."
+    : errorOf(response);
+  const restored = response.body.restored_at ? [make("p", { className: "wait" },
+    "The cluster was restored at about " + clock(response.body.restored_at) + ". Requests that came after the backup have no record: check them in your service.")] : [];
   put(at("verdict"), [...ranTwice(found), ...restored, make("p", { className: "soft" }, note)]);
   put(at("found"), found.map(card));
 }

@@ -52,8 +52,8 @@ function bar(sample, parts, highest) {
   return parts.map(({ value, id }) => draw("rect", { x, width, y: y -= value / highest, height: value / highest, fill: id ? colourOf(id) : "inherit" }));
 }
 
-// leaderMarks draws a line for each change of leader. It names the new leader, unless the next name would overlap.
-function leaderMarks() {
+// leaderLines draws a line for each change of leader. It names the new leader, unless the next name would overlap.
+function leaderLines() {
   const clusterAhead = Date.parse(last.cluster.cluster_time) - last.at, letterWidth = 0.035;
   for (const c of changes()) if (c.leader && c.leader !== c.previous) elections.set(c.term, { leader: c.leader, time: Date.parse(c.at) - clusterAhead });
   for (const [term, { time }] of elections) if (!place(time)) elections.delete(term);
@@ -69,7 +69,7 @@ function leaderMarks() {
 // chart shows a figure above its recent values.
 const chart = (figure, name, bars) => make("div", {},
   make("p", {}, make("b", {}, figure), " ", span("soft", name)),
-  draw("svg", { "aria-hidden": true }, draw("svg", { viewBox: "0 0 1 1", preserveAspectRatio: "none" }, ...bars), ...leaderMarks()),
+  draw("svg", { "aria-hidden": true }, draw("svg", { viewBox: "0 0 1 1", preserveAspectRatio: "none" }, ...bars), ...leaderLines()),
   make("small", {}, span("", duration(chartSpan) + " ago"), span("", "now")));
 
 function showWork({ records, nodes }) {

@@ -1,8 +1,8 @@
 // Asks the node again and again, and shows what it says.
 
-let last; // what the node answered last, and when
-let leaders; // the last answer of v1/cluster/leader
-let silent; // since when the node has not answered with the status
+let last; // what the node sent last, and when
+let leaders; // the last response of v1/cluster/leader
+let silent; // since when the node has not responded with the status
 let cause; // why not, if the node has said so
 const now = () => last ? Date.parse(last.cluster.cluster_time) + Date.now() - last.at : Date.now();
 
@@ -23,9 +23,9 @@ function show() {
 async function watch() {
   if (last && !silent && !document.hidden) {
     try {
-      const answer = await ask("v1/cluster/leader", undefined, 2000), c = last?.cluster;
-      if (answer.ok && c && (answer.body.leader !== c.leader || answer.body.term !== c.term)) {
-        leaders = answer.body;
+      const response = await ask("v1/cluster/leader", undefined, 2000), c = last?.cluster;
+      if (response.ok && c && (response.body.leader !== c.leader || response.body.term !== c.term)) {
+        leaders = response.body;
         [c.leader, c.term] = [leaders.leader, leaders.term];
         show();
         refresh();
@@ -47,19 +47,19 @@ async function refresh() {
   clearTimeout(next);
   let wait = 2000, detail;
   try {
-    const answer = await ask("v1/cluster", undefined, 5000), askedAt = Date.now();
-    const refusal = refusals[answer.status];
-    if (!answer.ok && !refusal) {
-      detail = answer.body.detail; // a proxy's own error has none
-      throw new Error("status " + answer.status);
+    const response = await ask("v1/cluster", undefined, 5000), askedAt = Date.now();
+    const refusal = refusals[response.status];
+    if (!response.ok && !refusal) {
+      detail = response.body.detail; // a proxy's own error has none
+      throw new Error("status " + response.status);
     }
-    if (answer.ok) {
+    if (response.ok) {
       leaders = (await ask("v1/cluster/leader", undefined, 5000)).body;
-      last = { cluster: { ...answer.body, nodes: answer.body.nodes ?? [] }, at: askedAt };
+      last = { cluster: { ...response.body, nodes: response.body.nodes ?? [] }, at: askedAt };
       silent = undefined;
       count();
       show(); // the list may take seconds during an election
-      if (answer.body.leader) blocked = await listBlocked().catch(() => blocked);
+      if (response.body.leader) blocked = await listBlocked().catch(() => blocked);
       await showChecked();
     } else {
       at("note").textContent = refusal();

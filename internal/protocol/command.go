@@ -7,22 +7,22 @@ const (
 	// Gateways that run beside their service exchange them with nodes.
 	CommandType = "application/protobuf"
 	// ClusterHeader has the id of a cluster. In a request, it names the cluster that the command is
-	// for: nodes of other clusters refuse it. In an answer to a gateway, it names the node's own
+	// for: nodes of other clusters refuse it. In a response to a gateway, it names the node's own
 	// cluster, its feature level (fsm/level.go), and the node's --ttl.
 	ClusterHeader = "Onced-Cluster"
 	// ServiceHeader has the name of a gateway's service, or "". If the gateway's token is for another service,
-	// the node answers 403, so the gateway does not become ready.
+	// the node responds with 403, so the gateway does not become ready.
 	ServiceHeader = "Onced-Service"
 	// AuthoritiesHeader has the fingerprints of the certificate authorities that the sender trusts,
 	// so that `onced cert rotate` cuts off no gateway.
 	AuthoritiesHeader = "Onced-Authorities"
 	// ProgressHeader reports the progress of a backup. Before it sends the first byte, the node checks
 	// all keys, which can take minutes. If the request has this header with the value "true", the node
-	// meanwhile sends an interim answer (102) each second, with the percentage in this header.
+	// meanwhile sends an interim response (102) each second, with the percentage in this header.
 	ProgressHeader = "Onced-Progress"
 )
 
-// HeldKey is a blocked key in the answer to GET /v1/blocked: nobody may claim it until its unknown
+// HeldKey is a blocked key in the response to GET /v1/blocked: nobody may claim it until its unknown
 // outcome is settled.
 type HeldKey struct {
 	Namespace string `json:"namespace"`
