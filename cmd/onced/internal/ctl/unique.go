@@ -15,6 +15,7 @@ import (
 	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/internal/holder"
 	"github.com/onced/onced/internal/limits"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // UniqueCmd is `onced unique`. `onced status` lists the fields.
@@ -148,7 +149,7 @@ func (c *uniqueAddCmd) isComplete(s *console.Session, field status.UniqueField, 
 	}
 	// The status may be that of a node that lags behind. A page of duplicates is up to date.
 	page, err := c.firstDuplicate(s)
-	if isNotFound(err) {
+	if errors.Is(err, protocol.NotFound) {
 		return false, fmt.Errorf("the field %q was removed before it was complete", c.Field)
 	}
 	return page.Complete && field.State == status.UniqueComplete, nil // after another error, the next poll asks again
