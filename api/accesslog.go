@@ -49,7 +49,7 @@ func (x *exchange) outcome() string {
 	case x.status == statusHungUp:
 		return "disconnected"
 	case x.decided.GetCode() == fsm.Code_CREATED && x.status == http.StatusConflict: // this error is recorded like a success
-		return "duplicate-resource"
+		return protocol.DuplicateResource.Slug
 	}
 	switch x.decided.GetCode() {
 	case fsm.Code_CREATED, fsm.Code_GRANTED:

@@ -19,7 +19,7 @@ func (s *server) resolve(x *exchange) error {
 	f := s.readFields(x)
 	c := &fsm.Command{
 		Kind: fsm.Kind_RESOLVE, Namespace: x.namespace, Key: x.key,
-		Fence: f.fence(), Response: s.response(f), Retry: f.flag("retry", false),
+		Fence: f.fence(), Response: f.response(), Retry: f.flag("retry", false),
 	}
 	if err := f.end(); err != nil {
 		return err
@@ -59,10 +59,8 @@ func (s *server) erase(x *exchange) error {
 	switch {
 	case err != nil:
 		return fmt.Errorf("erase response: %w", err)
-	case o.Code == fsm.Code_REFUSED:
-		return protocol.Conflict.With(o.Reason)
 	case o.Code != fsm.Code_OK:
-		return respond.ProblemOfOutcome(o)
+		return respond.ProblemOfChange(o)
 	}
 	return x.sendRecord(o.Record)
 }

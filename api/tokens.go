@@ -192,12 +192,10 @@ func (s *server) changeToken(x *exchange, c *fsm.Command) error {
 	switch {
 	case err != nil:
 		return fmt.Errorf("change token: %w", err)
-	case o.Code == fsm.Code_REFUSED:
-		return protocol.Conflict.With(o.Reason)
 	case o.Code == fsm.Code_NOT_FOUND:
 		return protocol.NotFound.With("there is no token of this name")
 	case o.Code != fsm.Code_OK:
-		return respond.ProblemOfOutcome(o)
+		return respond.ProblemOfChange(o)
 	case len(missed) > 0:
 		x.Header().Set(MissedNodesHeader, strings.Join(missed, ", "))
 	}

@@ -167,3 +167,12 @@ func ProblemOfCancel(o *fsm.Outcome) error {
 	}
 	return err
 }
+
+// ProblemOfChange is ProblemOfOutcome for an operator's command, which is refused for the state that it
+// meets, and not for its form.
+func ProblemOfChange(o *fsm.Outcome) error {
+	if o.Code == fsm.Code_REFUSED {
+		return protocol.Conflict.With(o.Reason)
+	}
+	return ProblemOfOutcome(o)
+}
