@@ -56,7 +56,7 @@ func TestAReloadOfHAProxyReadsTheListedPaths(t *testing.T) {
 	}
 }
 
-// This is the limit "Reused connections" of docs/deploy.md, and its remedy.
+// "Listed paths" in docs/deploy.md names this limit, and its remedy.
 func TestHAProxyReportsADeadGatewayOnlyOnANewConnection(t *testing.T) {
 	t.Parallel()
 	for option, wants502 := range map[string]bool{"": false, "  option httpclose\n": true} {
