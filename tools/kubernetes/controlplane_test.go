@@ -164,11 +164,11 @@ func (c *controlPlane) send(ctx context.Context, method, path string, body any) 
 		return res, err
 	}
 	defer res.Body.Close()
-	answer, _ := io.ReadAll(res.Body) // a part of it is enough
-	return nil, fmt.Errorf("%s %s: %s %s", method, path, res.Status, answer)
+	response, _ := io.ReadAll(res.Body) // a part of it is enough
+	return nil, fmt.Errorf("%s %s: %s %s", method, path, res.Status, response)
 }
 
-// call sends a request, and decodes the answer into out, unless that is nil.
+// call sends a request, and decodes the response into out, unless that is nil.
 func (c *controlPlane) call(method, path string, body, out any) error {
 	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
 	defer cancel()
@@ -177,11 +177,11 @@ func (c *controlPlane) call(method, path string, body, out any) error {
 		return err
 	}
 	defer res.Body.Close()
-	answer, err := io.ReadAll(res.Body)
+	response, err := io.ReadAll(res.Body)
 	if err != nil || out == nil {
 		return err
 	}
-	return json.Unmarshal(answer, out)
+	return json.Unmarshal(response, out)
 }
 
 // shell runs a script in dir. It inherits no variable but PATH, so helm and kubectl know no cluster

@@ -62,7 +62,7 @@ func (n *Network) Lose(ctx context.Context, share float64, links ...Link) (*Trou
 	return apply(ctx, links, target)
 }
 
-// Reset answers every TCP packet on links with a reset.
+// Reset responds to every TCP packet on links with a reset.
 func (n *Network) Reset(ctx context.Context, links ...Link) (*Trouble, error) {
 	return apply(ctx, links, "-p tcp -j REJECT --reject-with tcp-reset")
 }

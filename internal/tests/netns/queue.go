@@ -130,7 +130,7 @@ func (q *queue) send(kind, flags uint16, attr []byte) error {
 	return unix.Sendto(q.fd, append(b, attr...), 0, &unix.SockaddrNetlink{Family: unix.AF_NETLINK})
 }
 
-// acknowledged reads the kernel's answer to a configuration. Netlink reports success as an error
+// acknowledged reads the kernel's response to a configuration. Netlink reports success as an error
 // message with the code 0.
 func (q *queue) acknowledged() error {
 	b := make([]byte, 4096)

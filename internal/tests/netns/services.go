@@ -26,7 +26,7 @@ func (h *Host) HangUpOn(ctx context.Context, port int, existing bool) (*HangUp, 
 		return nil, err
 	}
 	u := &HangUp{host: h, listener: l}
-	// The first rule redirects each new connection to l. The second answers all packets for the port
+	// The first rule redirects each new connection to l. The second responds to all packets for the port
 	// with a reset. It hits only the connections that were open before, as new ones have l's port by then.
 	u.rules = fmt.Sprintf("*nat\n%%[1]s PREROUTING -p tcp --syn --dport %d -j REDIRECT --to-ports %d\nCOMMIT\n", port, l.Addr().(*net.TCPAddr).Port)
 	if existing {

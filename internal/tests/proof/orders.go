@@ -13,27 +13,27 @@ import (
 	"github.com/onced/onced/internal/tests/eventually"
 )
 
-// This file has the clients of the shop, and the checks at the end. For each order, the card processor
+// This file has the clients of the shop, and the checks at the end. For each order, the payment provider
 // must have one charge, and the shop one booking: its own row about that charge. Order n has the
 // amount n, by which both lists name it.
 
 // order plays the client of order n. It sends the order to the gateways in turn until it has got two
-// answers. Every fifth client sends it only once, and never retries.
+// responses. Every fifth client sends it only once, and never retries.
 func (p *Proof) order(n int) {
 	if n%5 == 0 {
 		_ = p.send(0, n)
 		return
 	}
 	for range 2 {
-		p.killBefore("answered", p.sendUntilAnswered(n)) // kills a process, if one is due at this step
+		p.killBefore("received", p.sendUntilFinal(n)) // kills a process, if one is due at this step
 	}
 	// Some also send the same order under a new key, and cancel another key before they use it.
 	// Both requests must be refused.
 	if n%5 == 1 {
 		cancelled := fmt.Sprint("cancelled-", n)
-		p.wantsAnswer(n, "/charges", fmt.Sprint("again-", n), orderBody(n), "same-request")
-		p.wantsAnswer(n, "/.well-known/onced/cancel", cancelled, `{"method":"POST","path":"/charges"}`, "cancelled")
-		p.wantsAnswer(n, "/charges", cancelled, orderBody(n), "cancelled")
+		p.wantsResponse(n, "/charges", fmt.Sprint("again-", n), orderBody(n), "same-request")
+		p.wantsResponse(n, "/.well-known/onced/cancel", cancelled, `{"method":"POST","path":"/charges"}`, "cancelled")
+		p.wantsResponse(n, "/charges", cancelled, orderBody(n), "cancelled")
 	}
 }
 
@@ -41,41 +41,41 @@ func orderBody(n int) string {
 	return fmt.Sprintf(`{"order":"%d","amount":%d,"card":"tok_visa"}`, n, n)
 }
 
-// sendUntilAnswered returns the gateway that gave the final answer.
-func (p *Proof) sendUntilAnswered(n int) (gateway int) {
+// sendUntilFinal returns the gateway that gave the final response.
+func (p *Proof) sendUntilFinal(n int) (gateway int) {
 	gateway = int(p.sent.Load()) // any number that varies, so that orders begin at different gateways
 	err := p.retry(func() error {
 		gateway = (gateway + 1) % len(p.gateways)
 		return p.send(gateway, n)
 	})
 	if err != nil {
-		p.t.Errorf("order %d is not answered: %v", n, err)
+		p.t.Errorf("order %d got no response: %v", n, err)
 	}
 	return gateway
 }
 
 // retry repeats a request until it succeeds. One request may be hit by many kills in a row, so retry
-// gives up only if no client at all was answered during eventually.Timeout.
+// gives up only if no client at all got a response during eventually.Timeout.
 func (p *Proof) retry(try func() error) error {
-	answers := func() int {
+	responses := func() int {
 		p.mu.Lock()
 		defer p.mu.Unlock()
-		return p.answers
+		return p.responses
 	}
 	for {
-		before := answers()
-		if err := eventually.NoError(try); err == nil || answers() == before {
+		before := responses()
+		if err := eventually.NoError(try); err == nil || responses() == before {
 			return err
 		}
 	}
 }
 
-// wantsAnswer sends a request until its answer has this code.
-func (p *Proof) wantsAnswer(n int, path, key, body, code string) {
+// wantsResponse sends a request until its response has this code.
+func (p *Proof) wantsResponse(n int, path, key, body, code string) {
 	err := p.retry(func() error {
-		res, answer, err := p.request(http.MethodPost, p.gateways[n%len(p.gateways)].addr, path, key, body)
-		if err == nil && !strings.Contains(string(answer), code) {
-			err = fmt.Errorf("%s %s", res.Status, answer)
+		res, response, err := p.request(http.MethodPost, p.gateways[n%len(p.gateways)].addr, path, key, body)
+		if err == nil && !strings.Contains(string(response), code) {
+			err = fmt.Errorf("%s %s", res.Status, response)
 		}
 		return err
 	})
@@ -84,24 +84,24 @@ func (p *Proof) wantsAnswer(n int, path, key, body, code string) {
 	}
 }
 
-// send sends an order once. It returns an error if the answer is not final. The test fails if a
-// final answer differs from earlier ones.
+// send sends an order once. It returns an error if the response is not final. The test fails if a
+// final response differs from earlier ones.
 func (p *Proof) send(gateway, n int) error {
 	res, body, err := p.request(http.MethodPost, p.gateways[gateway].addr, "/charges", fmt.Sprint("order-", n), orderBody(n))
 	if err != nil {
 		return err
 	}
-	answer := fmt.Sprintf("%d %s", res.StatusCode, body)
-	if res.Header.Get("Idempotency-TTL") == "" { // only recorded answers have it
-		return fmt.Errorf("answered %s", answer)
+	response := fmt.Sprintf("%d %s", res.StatusCode, body)
+	if res.Header.Get("Idempotency-TTL") == "" { // only recorded responses have it
+		return fmt.Errorf("got the response %s", response)
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if before, ok := p.answer[n]; ok && before != answer {
-		p.t.Errorf("order %d was answered %s and then %s", n, before, answer)
+	if before, ok := p.response[n]; ok && before != response {
+		p.t.Errorf("order %d got %s and then %s", n, before, response)
 	}
-	p.answer[n] = answer
-	p.answers++
+	p.response[n] = response
+	p.responses++
 	return nil
 }
 
@@ -122,8 +122,8 @@ func (p *Proof) request(method string, to, path, key, body string) (*http.Respon
 		return nil, nil, err
 	}
 	defer res.Body.Close()
-	answer, err := io.ReadAll(res.Body)
-	return res, answer, err
+	response, err := io.ReadAll(res.Body)
+	return res, response, err
 }
 
 // get reads JSON from a program.
@@ -144,7 +144,7 @@ func (p *Proof) get(from, path string, into any) {
 	}
 }
 
-// paid returns the ids of the processor's charges, and of those that the shop has booked, by order.
+// paid returns the ids of the provider's charges, and of those that the shop has booked, by order.
 func (p *Proof) paid() (charged, booked map[int][]string) {
 	p.t.Helper()
 	var lists struct {
@@ -153,7 +153,7 @@ func (p *Proof) paid() (charged, booked map[int][]string) {
 			Amount     int
 		}
 	}
-	p.get(p.processor.addr, "/charges", &lists)
+	p.get(p.provider.addr, "/charges", &lists)
 	p.get(p.shop.Service.addr, "/bookings", &lists)
 	charged, booked = map[int][]string{}, map[int][]string{}
 	for _, c := range lists.Charges {
@@ -166,7 +166,7 @@ func (p *Proof) paid() (charged, booked map[int][]string) {
 }
 
 // wantsAllSettled waits until no key is claimed or unknown. It checks that an order has a record
-// exactly if it was charged and booked. Then it retries the orders that have no answer yet.
+// exactly if it was charged and booked. Then it retries the orders that have no response yet.
 //
 // A gateway that has asked about a key in vain for 60 s pauses for another 60 s. So the wait is longer
 // by the age of the oldest order.
@@ -191,8 +191,8 @@ func (p *Proof) wantsAllSettled(oldest time.Duration) {
 		if r := recorded[fmt.Sprint("order-", n)]; r != (charged[n] != nil) || r != (booked[n] != nil) {
 			p.t.Errorf("order %d is recorded: %v, charged as %s and booked as %s", n, r, charged[n], booked[n])
 		}
-		if p.answer[n] == "" {
-			p.sendUntilAnswered(n)
+		if p.response[n] == "" {
+			p.sendUntilFinal(n)
 		}
 	}
 }
@@ -219,17 +219,17 @@ func (p *Proof) recordedKeys() map[string]bool {
 	return recorded
 }
 
-// wantsOneChargeAndBookingEach checks that the processor, the shop and the client have the same
+// wantsOneChargeAndBookingEach checks that the provider, the shop and the client have the same
 // charge for each order.
 func (p *Proof) wantsOneChargeAndBookingEach() {
 	p.t.Helper()
 	charged, booked := p.paid()
 	for n := 1; n <= int(p.orders.Load()); n++ {
-		c, b, answer := charged[n], booked[n], p.answer[n]
+		c, b, response := charged[n], booked[n], p.response[n]
 		paidOnce := len(c) == 1 && len(b) == 1 && b[0] == c[0]
-		hasReceipt := paidOnce && strings.HasPrefix(answer, "201 ") && strings.Contains(answer, `"id":"`+c[0]+`"`)
+		hasReceipt := paidOnce && strings.HasPrefix(response, "201 ") && strings.Contains(response, `"id":"`+c[0]+`"`)
 		if !hasReceipt {
-			p.t.Errorf("order %d is charged as %s, booked as %s, and answered %s", n, c, b, answer)
+			p.t.Errorf("order %d is charged as %s, booked as %s, and got the response %s", n, c, b, response)
 		}
 	}
 	if p.t.Failed() {

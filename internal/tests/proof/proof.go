@@ -1,12 +1,12 @@
 // Package proof tests that a shop behind onced charges and books each order once, whichever process
-// dies. It runs three nodes, two gateways, the shop and the card processor of examples/payments.
+// dies. It runs three nodes, two gateways, the shop and the payment provider of examples/payments.
 // All messages between them pass through the test, which holds them while it kills a process.
-// A charge is the processor's record that it took the money. A booking is the shop's record of that.
+// A charge is the provider's record that it took the money. A booking is the shop's record of that.
 //
 // Start at Proof.Run. relay.go passes the messages on, orders.go has the clients and the checks, and
 // meeting.go has one race. "The service" is the shop.
 //
-// A shop serves POST /charges with {"order", "amount", "card"}, and answers 201 with the processor's
+// A shop serves POST /charges with {"order", "amount", "card"}, and returns 201 with the provider's
 // "id". It serves POST /charges/outcome, and lists "charge" and "amount" at GET /bookings. Order 7
 // has the amount 7, so every list shows to which order an entry belongs.
 package proof
@@ -34,25 +34,25 @@ import (
 // URL before each database commit, so that the test can kill a process at this point.
 const ReportsTo = "PAYMENTS_TEST_REPORTS_TO"
 
-// steps are the steps of a charge. The last three are those of the gateway's question: it asks the
-// shop what became of a charge whose answer was lost. The test kills a process before each step.
+// steps are the steps of a charge. The last three are those of the gateway's outcome check: it asks the
+// shop what became of a charge whose response was lost. The test kills a process before each step.
 //
 // The relays see the steps that are messages. A commit in a database is no message, so the shop and
-// the processor announce it to the test (ReportsTo, Proof.Before), and wait for the reply.
+// the provider announce it to the test (ReportsTo, Proof.Before), and wait for the reply.
 var steps = []string{
-	"command",  // a node gets a command of the gateway: to claim the key, or to record the answer
+	"command",  // a node gets a command of the gateway: to claim the key, or to record the response
 	"commit",   // the gateway learns that it is committed
 	"arrive",   // the service gets the request
 	"begun",    // and commits that it has begun
-	"call",     // the processor gets the charge
+	"call",     // the provider gets the charge
 	"charge",   // and commits it
-	"charged",  // the service gets its answer
+	"charged",  // the service gets its response
 	"done",     // and commits it, with the booking
-	"answer",   // the gateway gets the answer
-	"answered", // the client has the answer, and sends the request again
-	"ask",      // the service gets the question
+	"response", // the gateway gets the response
+	"received", // the client has the response, and sends the request again
+	"ask",      // the service gets the outcome check
 	"refused",  // and, if the attempt has not arrived, commits that it will refuse it
-	"tell",     // the gateway gets the answer to the question
+	"tell",     // the gateway gets the response to the outcome check
 }
 
 // Killable is something that can be killed and started again.
@@ -71,14 +71,14 @@ type Shop struct {
 }
 
 // victim is a group of programs, such as the nodes, which are killed in turn. After a kill, the group
-// is spared until that program runs again, and clients have then got 4 more answers. Otherwise a few
+// is spared until that program runs again, and clients have then got 4 more responses. Otherwise a few
 // orders would never be finished.
 type victim struct {
-	name       string
-	programs   []Killable
-	steps      []string // the steps before which it is killed
-	down       bool     // one of its programs is restarting
-	minAnswers int      // the next kill waits until Proof.answers has reached this
+	name         string
+	programs     []Killable
+	steps        []string // the steps before which it is killed
+	down         bool     // one of its programs is restarting
+	minResponses int      // the next kill waits until Proof.responses has reached this
 }
 
 // Proof is one run of the test.
@@ -90,21 +90,21 @@ type Proof struct {
 	t                  *testing.T
 	onced, dir         string
 	shop               Shop
-	processor          *Program
+	provider           *Program
 	nodes              []node
 	gateways           []*Program
 	restarts           sync.WaitGroup
 	orders             atomic.Int64            // the number of the last order
 	sent               atomic.Int64            // counts messages while losing is set, to choose which are lost
-	losing             atomic.Bool             // some requests and answers are lost
+	losing             atomic.Bool             // some requests and responses are lost
 	meeting            atomic.Pointer[meeting] // the race that meet is staging
 	gatewayByOperation sync.Map                // by Onced-Operation: the index of the gateway that sent it last
 	outcomes           sync.Map                // by operation: closed when onced has learned the outcome
 
-	mu      sync.Mutex
-	victims []*victim
-	answers int            // how many final answers clients have got
-	answer  map[int]string // the final answer of each order
+	mu        sync.Mutex
+	victims   []*victim
+	responses int            // how many final responses clients have got
+	response  map[int]string // the final response of each order
 
 	serviceRestarted chan struct{} // closed when the service runs again after its last kill
 }
@@ -116,15 +116,15 @@ func New(t *testing.T, payments string) *Proof {
 		t.Fatal(err)
 	}
 	addrs := loopback.FreeFor(t, 2)
-	p := &Proof{ShopAddr: addrs[0], t: t, onced: onced, dir: t.TempDir(), answer: map[int]string{}}
+	p := &Proof{ShopAddr: addrs[0], t: t, onced: onced, dir: t.TempDir(), response: map[int]string{}}
 	reports := httptest.NewServer(http.HandlerFunc(func(_ http.ResponseWriter, r *http.Request) {
 		p.Before(r.FormValue("step"), r.FormValue("operation"))
 	}))
 	t.Cleanup(reports.Close)
 	p.Reports = reports.URL
-	p.processor = NewProgram(t, "processor", addrs[1], payments, "processor")
-	p.processor.Env = []string{ReportsTo + "=" + p.Reports, "PROCESSOR_ADDR=" + addrs[1], "PROCESSOR_DB=" + filepath.Join(p.dir, "processor.db")}
-	p.ProcessorAddr = p.toProcessor()
+	p.provider = NewProgram(t, "provider", addrs[1], payments, "processor")
+	p.provider.Env = []string{ReportsTo + "=" + p.Reports, "PROCESSOR_ADDR=" + addrs[1], "PROCESSOR_DB=" + filepath.Join(p.dir, "processor.db")}
+	p.ProcessorAddr = p.toProvider()
 	return p
 }
 
@@ -136,12 +136,12 @@ func (p *Proof) Before(step, operation string) { p.killBefore(step, p.gatewayOf(
 func (p *Proof) Run(shop Shop) {
 	p.shop = shop
 	p.layOut()
-	p.start(append(p.cluster(), shop.Service, p.processor))
+	p.start(append(p.cluster(), shop.Service, p.provider))
 	backup := filepath.Join(p.dir, "backup")
 	p.command("backup", backup, "--addr", p.nodes[0].HTTP)
-	// The shop can book an order while it serves the request, or while it answers the gateway's question
+	// The shop can book an order while it serves the request, or while it responds to the gateway's outcome check
 	// about that request. Let the two race (meeting.go): each finishes first once, and then both together.
-	for _, first := range []finisher{theAttempt, theQuestion, both} {
+	for _, first := range []finisher{theAttempt, theOutcomeCheck, both} {
 		p.meet(first)
 	}
 	startedAt := time.Now()
@@ -149,10 +149,10 @@ func (p *Proof) Run(shop Shop) {
 	p.wantsAllSettled(time.Since(startedAt))
 	p.wantsOneChargeAndBookingEach()
 
-	// The backup knows none of the keys. So each retry reaches the shop, which must know its answer.
+	// The backup knows none of the keys. So each retry reaches the shop, which must know its response.
 	p.restore(backup)
 	for n := int(p.orders.Load()); n > 0; n -= 10 { // every tenth order
-		p.sendUntilAnswered(n)
+		p.sendUntilFinal(n)
 	}
 	p.wantsOneChargeAndBookingEach()
 }
@@ -222,7 +222,7 @@ func (p *Proof) killBeforeEachStep() {
 		{name: "gateway", programs: []Killable{p.gateways[0], p.gateways[1]}},
 		{name: "node", programs: []Killable{p.nodes[0], p.nodes[1], p.nodes[2]}},
 		{name: "service", programs: []Killable{p.shop.Service}},
-		{name: "processor", programs: []Killable{p.processor}},
+		{name: "provider", programs: []Killable{p.provider}},
 	}
 	if p.shop.Database != nil {
 		victims = append(victims, &victim{name: "database", programs: []Killable{p.shop.Database}})
@@ -268,7 +268,7 @@ func (p *Proof) killBefore(step string, gateway int) (killed string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, v := range p.victims {
-		if v.down || p.answers < v.minAnswers || len(v.steps) == 0 || v.steps[0] != step {
+		if v.down || p.responses < v.minResponses || len(v.steps) == 0 || v.steps[0] != step {
 			continue
 		}
 		i := len(v.steps) // it shrinks with each kill, so the programs take turns
@@ -289,7 +289,7 @@ func (p *Proof) killBefore(step string, gateway int) (killed string) {
 			}
 			p.mu.Lock()
 			defer p.mu.Unlock()
-			v.down, v.minAnswers = false, p.answers+4
+			v.down, v.minResponses = false, p.responses+4
 		})
 		return v.name
 	}

@@ -13,10 +13,10 @@ import (
 // The programs talk through relays: proxies in the test that can hold a message.
 //
 //	gateway --toNode--> node
-//	gateway --toService--> service --toProcessor--> card processor
+//	gateway --toService--> service --toProvider--> payment provider
 //
-// toNode, toService and toProcessor each start a relay, and return its address. They pass two hooks to
-// p.relay: one runs before a request is delivered, the other before its answer is. The hooks call
+// toNode, toService and toProvider each start a relay, and return its address. They pass two hooks to
+// p.relay: one runs before a request is delivered, the other before its response is. The hooks call
 // p.killBefore with the step that comes next, such as "arrive" (steps in proof.go lists them). If a kill
 // is due there, killBefore kills a process and returns which: "gateway" or "service", for example.
 //
@@ -32,13 +32,13 @@ func (p *Proof) toNode(gateway int, node string) string {
 	return p.relay(node, func(r *http.Request) { killBefore("command", r) }, func(r *http.Request, _ http.Header) { killBefore("commit", r) })
 }
 
-// toService relays the charges of a gateway, and its questions about their outcome.
+// toService relays the charges of a gateway, and its outcome checks.
 //
-// While p.losing is set, the requests and answers of charges are counted together. Of every 8, one is
+// While p.losing is set, the requests and responses of charges are counted together. Of every 8, one is
 // dropped, and one becomes a 502. The gateway then has to ask the service for the outcome.
 //
 // If the gateway is killed just before a charge arrives, the relay holds the charge. It delivers it once
-// the service has answered a question about it with something other than "pending". So the service
+// the service has responded to an outcome check for it with something other than "pending". So the service
 // gets a request whose outcome it has reported already.
 func (p *Proof) toService(gateway int) string {
 	maybeLose := func() {
@@ -61,7 +61,7 @@ func (p *Proof) toService(gateway int) string {
 		case "/charges":
 			p.gatewayByOperation.Store(operation, gateway)
 			if m := p.meeting.Load(); m != nil {
-				// The test stages a race between this charge and the question about it (meeting.go).
+				// The test stages a race between this charge and its outcome check (meeting.go).
 				m.detach(r, p.shop.Service.addr)
 			}
 			if p.killBefore("arrive", gateway) == "gateway" {
@@ -69,13 +69,13 @@ func (p *Proof) toService(gateway int) string {
 			}
 			maybeLose()
 		}
-	}, func(r *http.Request, answer http.Header) {
+	}, func(r *http.Request, response http.Header) {
 		switch r.URL.Path {
 		case "/charges":
-			p.killBefore("answer", gateway)
+			p.killBefore("response", gateway)
 			maybeLose()
 		case "/charges/outcome":
-			if answer.Get("Onced-Outcome") != "pending" {
+			if response.Get("Onced-Outcome") != "pending" {
 				p.markLearned(r.Header.Get("Onced-Operation"))
 			}
 			p.killBefore("tell", gateway)
@@ -83,25 +83,25 @@ func (p *Proof) toService(gateway int) string {
 	})
 }
 
-// toProcessor relays the service's calls to the card processor. If the service is killed before a
+// toProvider relays the service's calls to the payment provider. If the service is killed before a
 // call, the relay holds that call until the restarted service has reported the order's outcome. So the
-// processor gets a late call from a dead process.
-func (p *Proof) toProcessor() string {
-	return p.relay(p.processor.addr, func(r *http.Request) {
+// provider gets a late call from a dead process.
+func (p *Proof) toProvider() string {
+	return p.relay(p.provider.addr, func(r *http.Request) {
 		operation := r.Header.Get("Idempotency-Key")
 		if p.killBefore("call", p.gatewayOf(operation)) == "service" {
 			p.awaitOutcome(operation)
 		}
 	}, func(r *http.Request, _ http.Header) {
 		if m := p.meeting.Load(); m != nil {
-			m.hold() // the staged race decides who gets its answer first (meeting.go)
+			m.hold() // the staged race decides who gets its response first (meeting.go)
 		}
 		p.Before("charged", r.Header.Get("Idempotency-Key")) // killBefore, with the gateway of this operation
 	})
 }
 
 // awaitService holds a request while the service restarts. Otherwise retries would take CPU time
-// from it, and the pauses between the gateway's questions would grow.
+// from it, and the pauses between the gateway's outcome checks would grow.
 func (p *Proof) awaitService() {
 	p.mu.Lock()
 	restarted := p.serviceRestarted
@@ -137,11 +137,11 @@ func (p *Proof) awaitOutcome(operation string) {
 // network uses a new connection for each request, so that net/http never resends one.
 var network = &http.Transport{DisableKeepAlives: true, DisableCompression: true}
 
-// errBadGateway makes a relay answer 502, if before or after panics with it.
+// errBadGateway makes a relay respond with 502, if before or after panics with it.
 var errBadGateway = errors.New("bad gateway")
 
 // relay returns the address of a proxy for a program. It delivers requests even if their sender is
-// dead. It calls before and after around each request; if there is no answer, it closes the
+// dead. It calls before and after around each request; if there is no response, it closes the
 // connection.
 func (p *Proof) relay(to string, before func(*http.Request), after func(*http.Request, http.Header)) string {
 	relay := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -176,7 +176,7 @@ func (p *Proof) relay(to string, before func(*http.Request), after func(*http.Re
 	return relay.Listener.Addr().String()
 }
 
-// deliver sends a request on to a program, and returns the whole answer.
+// deliver sends a request on to a program, and returns the whole response.
 func deliver(r *http.Request, to string) (*http.Response, []byte, error) {
 	r.URL.Scheme, r.URL.Host = "http", to
 	if r.ContentLength == 0 {

@@ -112,7 +112,7 @@ func startCaddy(t *testing.T, gateways []string, edits ...string) string {
 	return addr
 }
 
-// countingUpstream is a service that counts how often each key arrives. Each answer is different,
+// countingUpstream is a service that counts how often each key arrives. Each response is different,
 // and contains the order from the body. So it shows if a body arrived with the key of another
 // request.
 type countingUpstream struct {
@@ -218,7 +218,7 @@ func (s *service) startGateway(i int) {
 	s.beside.runGateway(i, s.processes, s.gatewayFlags(i)...)
 }
 
-// passage is one request and the answer that its client got.
+// passage is one request and the response that its client got.
 type passage struct {
 	key      string
 	begun    time.Time
@@ -302,7 +302,7 @@ func (l *traffic) awaitMore(n int) {
 		return len(l.seen)
 	}
 	want := count() + n
-	eventually.True(l.s.t, fmt.Sprintf("%d more answers", n), func() bool { return count() >= want })
+	eventually.True(l.s.t, fmt.Sprintf("%d more responses", n), func() bool { return count() >= want })
 }
 
 func (l *traffic) end() {
@@ -310,7 +310,7 @@ func (l *traffic) end() {
 	l.wg.Wait()
 }
 
-// allRanOnce checks that each key ran once, and that its client got the answer. One exception: if
+// allRanOnce checks that each key ran once, and that its client got the response. One exception: if
 // the gateway that died was running a request, its outcome may be unknown. Then the client learns
 // that, and the request has run at most once. died is when that gateway died, or zero.
 func (l *traffic) allRanOnce(died time.Time) {
@@ -339,7 +339,7 @@ func (l *traffic) allRanOnce(died time.Time) {
 	s.t.Logf("%d requests, %d of them with an unknown outcome", len(l.seen), unknown)
 }
 
-// allStand checks that every answer is replayed, and that nothing runs again.
+// allStand checks that every response is replayed, and that nothing runs again.
 func (l *traffic) allStand() {
 	l.s.t.Helper()
 	for _, p := range l.seen {

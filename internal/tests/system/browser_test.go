@@ -96,11 +96,11 @@ func TestAPageOfAnotherOriginReadsReplaysAndRefusals(t *testing.T) {
 			_ = json.NewEncoder(w).Encode(plans[place].Load())
 		})
 		m.HandleFunc("POST /seen", func(_ http.ResponseWriter, r *http.Request) {
-			var answers map[string][]string
-			if err := json.NewDecoder(r.Body).Decode(&answers); err != nil {
+			var responses map[string][]string
+			if err := json.NewDecoder(r.Body).Decode(&responses); err != nil {
 				t.Error(err)
 			}
-			seen <- answers
+			seen <- responses
 		})
 		return m
 	}
@@ -127,20 +127,20 @@ func TestAPageOfAnotherOriginReadsReplaysAndRefusals(t *testing.T) {
 		{"201 first order a", "201 replayed order a", `422 first {"type":"urn:onced:key-reused"`, "201 first order a"},
 		{"unreadable", "unreadable", "unreadable", "201 first order a"},
 	} {
-		var answers map[string][]string
+		var responses map[string][]string
 		select {
-		case answers = <-seen:
+		case responses = <-seen:
 		case <-time.After(patience):
 			t.Fatal("the page has seen nothing")
 		}
 		for name := range services {
-			for i, got := range answers[name] {
+			for i, got := range responses[name] {
 				if !strings.HasPrefix(got, want[i]) {
 					t.Errorf("%s, request %d: the page saw %q, want %q", name, i+1, got, want[i])
 				}
 			}
-			if len(answers[name]) != len(want) {
-				t.Errorf("%s: the page saw %d answers", name, len(answers[name]))
+			if len(responses[name]) != len(want) {
+				t.Errorf("%s: the page saw %d responses", name, len(responses[name]))
 			}
 		}
 	}

@@ -68,7 +68,7 @@ func TestAfterARestoreNothingIsTakenForNeverRun(t *testing.T) {
 		w, r := httptest.NewRecorder(), httptest.NewRequest("POST", "/.well-known/onced/cancel", strings.NewReader(`{"path":"/charges"}`))
 		r.Header = http.Header{"Idempotency-Key": {"k"}, "Authorization": {"Bearer " + want}}
 		if handler.ServeHTTP(w, r); !strings.Contains(w.Body.String(), want) {
-			t.Errorf("the middleware answers %s, want %s", w.Body, want)
+			t.Errorf("the middleware responds with %s, want %s", w.Body, want)
 		}
 	}
 }

@@ -20,7 +20,7 @@ import (
 	"github.com/onced/onced/internal/tests/eventually"
 )
 
-// One node has lost its peers. A cluster of one stands for the majority on the other side.
+// One node has lost its peers. A cluster of one stands for the quorum on the other side.
 func TestCallersLeaveANodeThatIsCutOff(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes long")
@@ -71,7 +71,7 @@ func TestCallersLeaveANodeThatIsCutOff(t *testing.T) {
 		}
 		defer c.CloseIdleConnections()
 		for i := range 20 {
-			ctx, cancel := context.WithTimeout(t.Context(), 9*time.Second) // less than a node waits for a majority
+			ctx, cancel := context.WithTimeout(t.Context(), 9*time.Second) // less than a node waits for a quorum
 			err := c.Do(ctx, fmt.Sprint("by-client-", i), func(context.Context, onced.Claim) error { return nil })
 			if cancel(); err != nil {
 				t.Fatalf("call %d: %v", i, err)

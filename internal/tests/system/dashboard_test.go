@@ -24,7 +24,7 @@ func bearerJWT(user string, n int) string {
 	return "Bearer " + part(`{"alg":"HS256"}`) + "." + part(fmt.Sprintf(`{"iss":"shop","sub":%q,"jti":"%d"}`, user, n)) + "." + part("signature")
 }
 
-// postWithKey sends an order to a gateway, and returns the status of the answer.
+// postWithKey sends an order to a gateway, and returns the status of the response.
 func postWithKey(t *testing.T, gateway, path, key, authorization, body string) int {
 	t.Helper()
 	r, err := http.NewRequestWithContext(t.Context(), "POST", "http://"+gateway+path, strings.NewReader(body))
@@ -40,7 +40,7 @@ func postWithKey(t *testing.T, gateway, path, key, authorization, body string) i
 	return res.StatusCode
 }
 
-// chargeOrCrash is a service that gives no answer at /crash.
+// chargeOrCrash is a service that gives no response at /crash.
 func chargeOrCrash(w http.ResponseWriter, r *http.Request) {
 	if r.URL.Path == "/crash" {
 		panic(http.ErrAbortHandler)
@@ -103,18 +103,18 @@ func TestEveryQueryOfTheDashboardHasData(t *testing.T) {
 		Value  [2]any // the time, and the number as text
 	}
 	query := func(expr string) (found []series) {
-		var answer struct {
+		var response struct {
 			Error string
 			Data  struct{ Result []series }
 		}
 		if res, err := client.Get("http://" + addr + "/api/v1/query?query=" + url.QueryEscape(expr)); err == nil {
-			_ = json.NewDecoder(res.Body).Decode(&answer) // Prometheus answers with plain text while it starts
+			_ = json.NewDecoder(res.Body).Decode(&response) // Prometheus responds with plain text while it starts
 			res.Body.Close()
 		}
-		if answer.Error != "" {
-			t.Fatalf("%s: %s", expr, answer.Error)
+		if response.Error != "" {
+			t.Fatalf("%s: %s", expr, response.Error)
 		}
-		return answer.Data.Result
+		return response.Data.Result
 	}
 
 	// Grafana replaces its own variables, and those of the dashboard by the jobs that they find.
@@ -155,7 +155,7 @@ func TestEveryQueryOfTheDashboardHasData(t *testing.T) {
 	}
 
 	// The first two panels count no request twice, and miss none. increase() estimates, so it is left out.
-	// Each buy has 6 requests that must not run, and 4 that run and get an answer.
+	// Each buy has 6 requests that must not run, and 4 that run and get a response.
 	for i, each := range []int{6, 4} {
 		expr := regexp.MustCompile(`increase|\[1h\]`).ReplaceAllString(strings.NewReplacer(variables...).Replace(dashboard.Panels[i].Targets[0].Expr), "")
 		want := strconv.Itoa(each * orders)

@@ -99,7 +99,7 @@ func TestTheDemoInTheBrowser(t *testing.T) {
 	b.looksRight("demo-before")
 	b.await(`at("ui").href.endsWith("/ui/") && !at("service").disabled`)
 	b.eval(`at("service").click()`)
-	b.await(`/^The service was killed. onced found (\d+) of \1 lost answers\.$/.test(at("headline").textContent) && !at("service").disabled`)
+	b.await(`/^The service was killed. onced found (\d+) of \1 lost responses\.$/.test(at("headline").textContent) && !at("service").disabled`)
 	b.looksRight("demo-crash")
 	b.eval(`at("kill").click()`)
 	b.await(`/^n. was killed. n. took over in \d+\.\d\d s\.$/.test(at("headline").textContent)`)

@@ -62,8 +62,8 @@ func TestPrometheusWatchesAClusterByTheManual(t *testing.T) {
 			return ""
 		}
 		defer res.Body.Close()
-		answer, _ := io.ReadAll(res.Body)
-		return string(answer)
+		response, _ := io.ReadAll(res.Body)
+		return string(response)
 	}
 	eventually.True(t, "Prometheus to read the metrics", func() bool {
 		return strings.Contains(ask("query?query="+url.QueryEscape(`onced_members{job="onced"}`)), `,"1"]`)

@@ -59,7 +59,7 @@ func (c *processes) stopsWith(i int, said func() string, want string) {
 	}
 }
 
-// flip flips a bit at each place in the files of pattern that contains the answer of a key.
+// flip flips a bit at each place in the files of pattern that contains the response of a key.
 func (k kept) flip(t *testing.T, keys []string, pattern ...string) {
 	t.Helper()
 	flipped := 0
@@ -101,12 +101,12 @@ func files(t *testing.T, pattern ...string) []string {
 	return paths
 }
 
-// kept has the answers that clients got, by key.
+// kept has the responses that clients got, by key.
 type kept map[string]told
 
 type told struct {
 	data  string
-	first answer
+	first response
 }
 
 // createSome creates n keys, each with size characters of data.
@@ -120,7 +120,7 @@ func (c *processes) createSome(n, size int, nodes ...int) kept {
 	return k
 }
 
-// wrong returns what is wrong with the answer of node i to a retry of key, or "". No answer, or an
+// wrong returns what is wrong with the response of node i to a retry of key, or "". No response, or an
 // error, is not wrong.
 func (k kept) wrong(c *processes, i int, key string) string {
 	got, err := c.create(i, key, k[key].data)
@@ -128,18 +128,18 @@ func (k kept) wrong(c *processes, i int, key string) string {
 		return ""
 	}
 	if want := k[key].first; got.status != want.status || got.body != want.body || !got.replayed {
-		return fmt.Sprintf("%s on %s: %+v, the first answer was %+v", key, c.nodes[i].ID, got, want)
+		return fmt.Sprintf("%s on %s: %+v, the first response was %+v", key, c.nodes[i].ID, got, want)
 	}
 	return ""
 }
 
-// stand checks that the nodes replay every answer.
+// stand checks that the nodes replay every response.
 func (k kept) stand(c *processes, nodes ...int) {
 	c.t.Helper()
 	for _, i := range nodes {
 		for key, want := range k {
 			if got := c.mustCreate(i, key, want.data); got.body != want.first.body || !got.replayed {
-				c.t.Fatalf("%s on %s: %+v, the first answer was %+v", key, c.nodes[i].ID, got, want.first)
+				c.t.Fatalf("%s on %s: %+v, the first response was %+v", key, c.nodes[i].ID, got, want.first)
 			}
 		}
 	}

@@ -68,13 +68,13 @@ func TestStoppingAnyNodeUnderLoadFailsNoRequestOfTheOthers(t *testing.T) {
 	c.agree()
 }
 
-func TestWithAMajorityGoneNewKeysGet503AndCompletedOnesAreReplayed(t *testing.T) {
+func TestWithoutAQuorumNewKeysGet503AndCompletedOnesAreReplayed(t *testing.T) {
 	t.Parallel()
 	if testing.Short() {
 		t.Skip("takes long")
 	}
 	c := startProcesses(t, 3, "--request-timeout", "2s")
-	create := func(i int, key string) (a answer) { // on a busy machine, 2 s may be too short with a majority too
+	create := func(i int, key string) (a response) { // on a busy machine, 2 s may be too short with a quorum too
 		t.Helper()
 		eventually.True(t, "a create of "+key, func() bool {
 			a, _ = c.create(i, key, `1`)
@@ -100,15 +100,15 @@ func TestWithAMajorityGoneNewKeysGet503AndCompletedOnesAreReplayed(t *testing.T)
 	}
 	claimed.Body.Close()
 	if claimed.StatusCode != http.StatusServiceUnavailable || claimed.Header.Get("Retry-After") == "" {
-		t.Errorf("claim without a majority: %d, Retry-After %q", claimed.StatusCode, claimed.Header.Get("Retry-After"))
+		t.Errorf("claim without a quorum: %d, Retry-After %q", claimed.StatusCode, claimed.Header.Get("Retry-After"))
 	}
 	a, err := c.create(0, "new", `1`)
 	if err != nil || a.status != http.StatusServiceUnavailable || !strings.Contains(a.body, "urn:onced:unavailable") {
-		t.Errorf("create without a majority: %v %+v", err, a)
+		t.Errorf("create without a quorum: %v %+v", err, a)
 	}
 	again := c.mustCreate(0, "kept", `1`)
 	if !again.replayed || again.body != first.body {
-		t.Errorf("replay without a majority: %+v, first was %+v", again, first)
+		t.Errorf("replay without a quorum: %+v, first was %+v", again, first)
 	}
 	c.start(1)
 	c.start(2)
@@ -116,7 +116,7 @@ func TestWithAMajorityGoneNewKeysGet503AndCompletedOnesAreReplayed(t *testing.T)
 	create(2, "later")
 }
 
-func TestKillingAllNodesAtOnceUnderLoadLosesNoAnswer(t *testing.T) {
+func TestKillingAllNodesAtOnceUnderLoadLosesNoResponse(t *testing.T) {
 	t.Parallel()
 	c := startProcesses(t, 3)
 	l := c.load(12, 0, 1, 2)
@@ -160,16 +160,16 @@ func TestAPausedLeaderIsReplacedAndServesNothingStaleWhenItWakes(t *testing.T) {
 		return err == nil && a.status == http.StatusCreated
 	})
 	first := c.mustCreate(others[1], "while-paused", `1`)
-	// A request that waits in the socket of the paused node gets the correct answer when the node
+	// A request that waits in the socket of the paused node gets the correct response when the node
 	// continues.
-	parked := make(chan answer, 1)
+	parked := make(chan response, 1)
 	go func() {
 		a, _ := c.create(paused, "while-paused", `1`)
 		parked <- a
 	}()
 	c.signal(paused, syscall.SIGCONT)
 	if got := <-parked; got.status != http.StatusCreated || got.body != first.body || !got.replayed {
-		t.Errorf("the woken node answered %+v, first answer was %+v", got, first)
+		t.Errorf("the woken node responded with %+v, first response was %+v", got, first)
 	}
 	c.awaitReady()
 	c.agree()
@@ -182,9 +182,9 @@ func TestAWipedNodeIsRefusedAndNothingAcknowledgedIsLost(t *testing.T) {
 	}
 	c := startProcesses(t, 3)
 	// While n3 is down, n1 and n2 acknowledge 5 keys. Then n2 loses its disk, and n1 stops. n2 and
-	// n3 must not form a majority.
+	// n3 must not form a quorum.
 	c.kill(2)
-	want := map[string]answer{}
+	want := map[string]response{}
 	for i := range 5 {
 		key := fmt.Sprintf("kept-%d", i)
 		want[key] = c.mustCreate(0, key, `{"n":1}`)
@@ -203,7 +203,7 @@ func TestAWipedNodeIsRefusedAndNothingAcknowledgedIsLost(t *testing.T) {
 		t.Error("the wiped node is ready")
 	}
 	if a, err := c.create(2, "lost?", `1`); err == nil && a.status == http.StatusCreated {
-		t.Error("a wiped node made a majority with one that lagged")
+		t.Error("a wiped node made a quorum with one that lagged")
 	}
 	c.start(0)
 	eventually.True(t, "n1 and n3 to serve", func() bool { return c.ready(0) && c.ready(2) })

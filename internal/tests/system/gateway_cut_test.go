@@ -90,7 +90,7 @@ func (n *networked) sameEverywhere(path, key, body string) {
 	n.agree()
 }
 
-// eachCut runs a test twice: the node that holds the claim is cut off as the leader, and as a
+// eachCut runs a test twice: the node that holds the claim is partitioned as the leader, and as a
 // follower.
 func eachCut(t *testing.T, test func(t *testing.T, n *networked, holder int, rest []int)) {
 	for _, role := range []string{"leader", "follower"} {
@@ -106,7 +106,7 @@ func eachCut(t *testing.T, test func(t *testing.T, n *networked, holder int, res
 	}
 }
 
-// refuses checks that node i, which has no majority, runs and replays nothing.
+// refuses checks that node i, which has no quorum, runs and replays nothing.
 func (n *networked) refuses(i int, path, key string) {
 	n.t.Helper()
 	n.send(i, path, key).wantsProblem(http.StatusServiceUnavailable, "unavailable")
@@ -140,7 +140,7 @@ func TestAHolderThatItsPeersLostBlocksTheKeyAndCompletesItWhenHealed(t *testing.
 
 func TestAHolderThatItsPeersLostIsTakenOverAndFenced(t *testing.T) {
 	t.Parallel()
-	for name, healFirst := range map[string]bool{"it learns its outcome while cut off": false, "it learns its outcome when healed": true} {
+	for name, healFirst := range map[string]bool{"it learns its outcome while partitioned": false, "it learns its outcome when healed": true} {
 		t.Run(name, func(t *testing.T) {
 			t.Parallel()
 			eachCut(t, func(t *testing.T, n *networked, holder int, rest []int) {

@@ -142,13 +142,13 @@ func (g *gated) flags(routes string, flags ...string) []string {
 	return append([]string{"--config", config, "--upstream", "http://" + g.up.addr}, flags...)
 }
 
-// reply is the answer that a client of the gateway got.
+// reply is the response that a client of the gateway got.
 type reply struct {
 	t      *testing.T
 	status int
 	header http.Header
 	body   string
-	err    error // there was no complete answer
+	err    error // there was no complete response
 }
 
 // send sends a POST with the key through the gateway of node i.
@@ -162,7 +162,7 @@ func (g *gated) sendWithin(ctx context.Context, i int, path, key string, header 
 	return g.read(g.begin(ctx, i, path, key, header...))
 }
 
-// read reads the rest of an answer.
+// read reads the rest of a response.
 func (g *gated) read(res *http.Response, err error) *reply {
 	if err != nil {
 		return &reply{t: g.t, err: err}
@@ -172,7 +172,7 @@ func (g *gated) read(res *http.Response, err error) *reply {
 	return &reply{t: g.t, status: res.StatusCode, header: res.Header, body: string(body), err: err}
 }
 
-// begin sends a POST, and returns when the header of the answer has arrived.
+// begin sends a POST, and returns when the header of the response has arrived.
 func (g *gated) begin(ctx context.Context, i int, path, key string, header ...string) (*http.Response, error) {
 	r, err := http.NewRequestWithContext(ctx, http.MethodPost, "http://"+g.addrs[i]+path, strings.NewReader("order"))
 	if err != nil {
@@ -187,7 +187,7 @@ func (g *gated) begin(ctx context.Context, i int, path, key string, header ...st
 }
 
 // sending sends a POST in the background, and repeats it if the cluster was unavailable. The
-// channel gets the answer.
+// channel gets the response.
 func (g *gated) sending(i int, path, key string) <-chan *reply {
 	done := make(chan *reply, 1)
 	go func() {
@@ -222,10 +222,10 @@ func (g *gated) awaitHits(key string, n int) []hit {
 }
 
 // until repeats a request to node i while the key is in progress or there is no leader. It returns
-// the first other answer.
+// the first other response.
 func (g *gated) until(i int, path, key string) (last *reply) {
 	g.t.Helper()
-	eventually.True(g.t, "another answer than in-progress", func() bool {
+	eventually.True(g.t, "another response than in-progress", func() bool {
 		last = g.send(i, path, key)
 		if last.is(http.StatusConflict, "in-progress") {
 			if after, err := strconv.Atoi(last.header.Get("Retry-After")); err != nil || after < 1 {
@@ -249,12 +249,12 @@ func (a *reply) wantsProblem(status int, slug string) {
 	}
 }
 
-// wantsFirst checks that this is the upstream's own answer, marked as recorded.
+// wantsFirst checks that this is the upstream's own response, marked as recorded.
 func (a *reply) wantsFirst(status int, body string) {
 	a.t.Helper()
 	a.wants(status, body)
 	if a.header.Get("Idempotent-Replayed") != "" {
-		a.t.Errorf("the first answer says that it is a replay: %v", a.header)
+		a.t.Errorf("the first response says that it is a replay: %v", a.header)
 	}
 }
 
@@ -301,7 +301,7 @@ type held struct {
 // read.
 func (g *gated) record(i int, key string) (h held) {
 	g.t.Helper()
-	eventually.True(g.t, "a majority to read "+key, func() bool {
+	eventually.True(g.t, "a quorum to read "+key, func() bool {
 		status, body, err := g.get(i, "/v1/keys/"+url.PathEscape(key))
 		if err == nil && status == http.StatusOK {
 			if err := json.Unmarshal(body, &h); err != nil {

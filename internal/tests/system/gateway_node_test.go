@@ -44,7 +44,7 @@ func TestAHolderThatIsKilledLeavesTheOutcomeUnknownWhereThePolicyIsBlock(t *test
 		g.send(rest[0], path, key).wantsProblem(http.StatusConflict, "in-progress")
 		g.kill(holder)
 		if r := <-first; r.err == nil {
-			t.Fatalf("a killed node answered %d", r.status)
+			t.Fatalf("a killed node responded with %d", r.status)
 		}
 		g.until(rest[0], path, key).wantsProblem(http.StatusConflict, "outcome-unknown")
 		g.up.open(path)
@@ -64,7 +64,7 @@ func TestAHolderThatIsKilledIsTakenOverWhereThePolicyIsRetry(t *testing.T) {
 		g.send(rest[0], path, key).wantsProblem(http.StatusConflict, "in-progress")
 		g.kill(holder)
 		if r := <-first; r.err == nil {
-			t.Fatalf("a killed node answered %d", r.status)
+			t.Fatalf("a killed node responded with %d", r.status)
 		}
 		second := make(chan *reply, 1)
 		go func() { second <- g.until(rest[0], path, key) }()
@@ -89,7 +89,7 @@ func (g *gated) grow(hits []hit) {
 	}
 }
 
-func TestAPausedHolderThatWasTakenOverNeverAnswersAsIfItWereStored(t *testing.T) {
+func TestAPausedHolderThatWasTakenOverNeverRespondsAsIfItWereStored(t *testing.T) {
 	t.Parallel()
 	eachHolder(t, func(t *testing.T, g *gated, holder int, rest []int) {
 		const path, key = "/held/retry/a", "order-1"

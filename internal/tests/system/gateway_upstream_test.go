@@ -26,14 +26,14 @@ func TestWhateverTheUpstreamDoesItIsHitOnceAndTheRecordSaysWhatCameOfIt(t *testi
 	g := startGated(t, 3, upstreamRoutes)
 	for _, c := range []struct {
 		path          string
-		status        int    // status of the first answer
+		status        int    // status of the first response
 		first, replay string // bodies, or types of problems
 		state         string
 	}{
-		{"/answers", 201, "run 1 of /answers", "", "completed"},
+		{"/responses", 201, "run 1 of /responses", "", "completed"},
 		{"/hints", 201, "run 1 of /hints", "", "completed"},
 		{"/trailers", 201, "run 1 of /trailers", "", "completed"},
-		{"/longer-than-it-says", 200, "run ", "", "completed"}, // the length says where an answer ends
+		{"/longer-than-it-says", 200, "run ", "", "completed"}, // the length says where a response ends
 		{"/shorter-than-it-says", 504, "outcome-unknown", "outcome-unknown", "unknown"},
 		{"/breaks-before", 504, "outcome-unknown", "outcome-unknown", "unknown"},
 		{"/breaks-in-the-middle", 504, "outcome-unknown", "outcome-unknown", "unknown"},
@@ -53,7 +53,7 @@ func TestWhateverTheUpstreamDoesItIsHitOnceAndTheRecordSaysWhatCameOfIt(t *testi
 			g.ranAs(2, c.path, c.state, 1, 1)
 		})
 	}
-	// No log line contains anything of an answer, not even those of net/http.
+	// No log line contains anything of a response, not even those of net/http.
 	for _, p := range g.nodes {
 		for line := range strings.Lines(p.Log.String()) {
 			if !strings.HasPrefix(line, "time=") || strings.Contains(line, "longer-than") {
@@ -86,7 +86,7 @@ func TestAnUpstreamThatStartsAgainUnderLoadRunsNoKeyTwice(t *testing.T) {
 		g.up.Kill()
 		g.up.start()
 	}
-	g.send(0, "/answers", "last").wantsFirst(http.StatusCreated, "run 1 of last")
+	g.send(0, "/responses", "last").wantsFirst(http.StatusCreated, "run 1 of last")
 }
 
 func TestWhatStreamsFlowsToTheFirstClientAsItComes(t *testing.T) {
@@ -116,7 +116,7 @@ func TestWhatStreamsFlowsToTheFirstClientAsItComes(t *testing.T) {
 				t.Errorf("it ended with %q, %v", rest, err)
 			}
 			if res.Header.Get("Idempotency-Key") != c.path || res.Header.Get("Idempotency-TTL") == "" {
-				t.Errorf("the answer is not marked as recorded: %v", res.Header)
+				t.Errorf("the response is not marked as recorded: %v", res.Header)
 			}
 		})
 	}
@@ -146,15 +146,15 @@ func (g *gated) dial(i int) (net.Conn, *bufio.Reader) {
 func TestRequestsWithoutOneExtentAreRefusedAndReachNoUpstream(t *testing.T) {
 	t.Parallel()
 	g := startGated(t, 1, "")
-	const head = "POST /answers HTTP/1.1\r\nHost: x\r\nIdempotency-Key: k\r\n"
+	const head = "POST /responses HTTP/1.1\r\nHost: x\r\nIdempotency-Key: k\r\n"
 	for name, c := range map[string]struct {
 		request string
 		status  int
 	}{
 		"two lengths":          {head + "Content-Length: 5\r\nContent-Length: 6\r\n\r\norder", 400},
-		"no host":              {"POST /answers HTTP/1.1\r\nIdempotency-Key: k\r\nContent-Length: 5\r\n\r\norder", 400},
-		"two hosts":            {"POST /answers HTTP/1.1\r\nHost: x\r\nHost: y\r\nIdempotency-Key: k\r\nContent-Length: 5\r\n\r\norder", 400},
-		"a path without slash": {"POST answers HTTP/1.1\r\nHost: x\r\nIdempotency-Key: k\r\nContent-Length: 5\r\n\r\norder", 400},
+		"no host":              {"POST /responses HTTP/1.1\r\nIdempotency-Key: k\r\nContent-Length: 5\r\n\r\norder", 400},
+		"two hosts":            {"POST /responses HTTP/1.1\r\nHost: x\r\nHost: y\r\nIdempotency-Key: k\r\nContent-Length: 5\r\n\r\norder", 400},
+		"a path without slash": {"POST responses HTTP/1.1\r\nHost: x\r\nIdempotency-Key: k\r\nContent-Length: 5\r\n\r\norder", 400},
 		"an opaque target":     {"POST mailto:a HTTP/1.1\r\nHost: x\r\nIdempotency-Key: k\r\nContent-Length: 5\r\n\r\norder", 400},
 		"a very long path":     {"POST /" + strings.Repeat("a", 40<<10) + " HTTP/1.1\r\nHost: x\r\nIdempotency-Key: k\r\nContent-Length: 5\r\n\r\norder", 431},
 	} {
@@ -184,25 +184,25 @@ func TestHeadersAreSpeltOnTheWireAsTheyAreDocumented(t *testing.T) {
 	g := startGated(t, 1, "")
 	for range 2 {
 		conn, in := g.dial(0)
-		fmt.Fprint(conn, "POST /answers HTTP/1.1\r\nHost: x\r\nIdempotency-Key: \"k\"\r\nContent-Length: 5\r\nConnection: close\r\n\r\norder")
-		answer, err := io.ReadAll(in)
+		fmt.Fprint(conn, "POST /responses HTTP/1.1\r\nHost: x\r\nIdempotency-Key: \"k\"\r\nContent-Length: 5\r\nConnection: close\r\n\r\norder")
+		response, err := io.ReadAll(in)
 		if err != nil {
 			t.Fatal(err)
 		}
 		for _, want := range []string{"\r\nIdempotency-TTL: 86", "\r\nIdempotency-Key: \"k\"\r\n"} {
-			if !strings.Contains(string(answer), want) {
-				t.Errorf("there is no %q in %q", want, answer)
+			if !strings.Contains(string(response), want) {
+				t.Errorf("there is no %q in %q", want, response)
 			}
 		}
 	}
 	// An absolute target contains the host, but only its path counts.
 	conn, in := g.dial(0)
-	fmt.Fprint(conn, "POST http://shop.example.com/answers?a=1 HTTP/1.1\r\nHost: x\r\nIdempotency-Key: abs\r\nContent-Length: 5\r\n\r\norder")
+	fmt.Fprint(conn, "POST http://shop.example.com/responses?a=1 HTTP/1.1\r\nHost: x\r\nIdempotency-Key: abs\r\nContent-Length: 5\r\n\r\norder")
 	res, err := http.ReadResponse(in, nil)
 	if err != nil || res.StatusCode != http.StatusCreated {
 		t.Fatalf("an absolute target: %v, %v", res, err)
 	}
-	if hits := g.up.hits("abs"); len(hits) != 1 || hits[0].Path != "/answers" {
+	if hits := g.up.hits("abs"); len(hits) != 1 || hits[0].Path != "/responses" {
 		t.Errorf("the upstream saw %+v", hits)
 	}
 }

@@ -67,7 +67,7 @@ func TestTheHAProxyConfigurationNeedsNoSettings(t *testing.T) {
 	}
 }
 
-// dying is a node that closes the connection after each request without an answer.
+// dying is a node that closes the connection after each request without a response.
 func dying(t *testing.T, ready bool, requests *atomic.Int64) string {
 	t.Helper()
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -152,7 +152,7 @@ func testWhatHAProxySendsAgain(t *testing.T, ready bool) {
 			if err == nil {
 				res.Body.Close()
 				if res.StatusCode < 500 {
-					t.Errorf("status %d from nodes that do not answer", res.StatusCode)
+					t.Errorf("status %d from nodes that do not respond", res.StatusCode)
 				}
 			}
 			if got := requests.Load(); got != tc.want {
@@ -200,7 +200,7 @@ func TestHAProxyPassesOnA425OfTheService(t *testing.T) {
 	}
 }
 
-// TestHAProxyServesThroughNodesThatAreNotReady has no majority. Requests that need none must still
+// TestHAProxyServesThroughNodesThatAreNotReady has no quorum. Requests that need none must still
 // be served.
 func TestHAProxyServesThroughNodesThatAreNotReady(t *testing.T) {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
@@ -213,7 +213,7 @@ func TestHAProxyServesThroughNodesThatAreNotReady(t *testing.T) {
 	b := startBalancer(t, nodes, nodes)
 	b.awaitNoneReady(t)
 	for _, addr := range []string{b.gateway, b.api} {
-		eventually.True(t, "an answer through "+addr, func() bool {
+		eventually.True(t, "a response through "+addr, func() bool {
 			res, err := client.Get("http://" + addr + "/charges/1")
 			if err != nil {
 				return false

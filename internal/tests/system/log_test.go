@@ -35,7 +35,7 @@ func TestADirectoryOfAnotherNodeIsASettingToCorrect(t *testing.T) {
 }
 
 // First nobody reads the log, then its reader ends, and then the terminal closes. A request in
-// flight must still get its answer.
+// flight must still get its response.
 func TestANodeServesWithoutAReaderOfItsLog(t *testing.T) {
 	t.Parallel()
 	g := &gated{up: startUpstream(t), processes: newProcesses(t, 1), addrs: []string{freeAddr(t)}}

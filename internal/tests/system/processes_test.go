@@ -168,27 +168,27 @@ func (c *processes) get(i int, path string) (int, []byte, error) {
 	return resp.StatusCode, body, err
 }
 
-// answer is the answer that a client got.
-type answer struct {
+// response is what a client got.
+type response struct {
 	status   int
 	body     string
 	replayed bool
 }
 
 // create sends POST /create to node i.
-func (c *processes) create(i int, key, data string) (answer, error) {
+func (c *processes) create(i int, key, data string) (response, error) {
 	body := fmt.Sprintf(`{"idempotencyKey":%q,"data":%s}`, key, data)
 	resp, err := c.client.Post(c.scheme+"://"+c.nodes[i].HTTP+"/create", "application/json", strings.NewReader(body))
 	if err != nil {
-		return answer{}, err
+		return response{}, err
 	}
 	defer resp.Body.Close()
 	b, err := io.ReadAll(resp.Body)
-	return answer{resp.StatusCode, string(b), resp.Header.Get("Idempotent-Replayed") == "true"}, err
+	return response{resp.StatusCode, string(b), resp.Header.Get("Idempotent-Replayed") == "true"}, err
 }
 
-// mustCreate does the same, and checks that the answer is 201.
-func (c *processes) mustCreate(i int, key, data string) answer {
+// mustCreate does the same, and checks that the response is 201.
+func (c *processes) mustCreate(i int, key, data string) response {
 	c.t.Helper()
 	a, err := c.create(i, key, data)
 	if err != nil || a.status != http.StatusCreated {
@@ -263,7 +263,7 @@ func (c *processes) agree() {
 	})
 }
 
-// load creates new keys through these nodes until it is stopped, and keeps every answer. Each
+// load creates new keys through these nodes until it is stopped, and keeps every response. Each
 // worker uses one node, and retries nothing: it sees what such a client would see.
 type load struct {
 	c    *processes
@@ -271,13 +271,13 @@ type load struct {
 	wg   sync.WaitGroup
 
 	mu       sync.Mutex
-	acked    map[string]answer
+	acked    map[string]response
 	failures []string
-	longest  time.Duration // the longest time without an answer
+	longest  time.Duration // the longest time without a response
 }
 
 func (c *processes) load(workers int, nodes ...int) *load {
-	l := &load{c: c, stop: make(chan struct{}), acked: map[string]answer{}}
+	l := &load{c: c, stop: make(chan struct{}), acked: map[string]response{}}
 	for w := range workers {
 		node := nodes[w%len(nodes)]
 		l.wg.Go(func() {
@@ -323,7 +323,7 @@ func (l *load) count() int {
 func (l *load) awaitMore(n int) {
 	l.c.t.Helper()
 	want := l.count() + n
-	eventually.True(l.c.t, fmt.Sprintf("%d more answers", n), func() bool { return l.count() >= want })
+	eventually.True(l.c.t, fmt.Sprintf("%d more responses", n), func() bool { return l.count() >= want })
 }
 
 func (l *load) end() {
@@ -346,7 +346,7 @@ func (l *load) noFailures() {
 	}
 }
 
-// allStand retries every acknowledged request, at each node in turn, and checks that the answer is
+// allStand retries every acknowledged request, at each node in turn, and checks that the response is
 // replayed byte for byte.
 func (l *load) allStand() {
 	l.c.t.Helper()
@@ -363,12 +363,12 @@ func (l *load) allStand() {
 		got, err := l.c.create(node, key, loadData(key))
 		if err != nil || got.body != want.body || got.status != want.status || !got.replayed {
 			if wrong++; wrong <= 5 {
-				l.c.t.Errorf("%s on %s: %v %+v, first answer was %+v", key, l.c.nodes[node].ID, err, got, want)
+				l.c.t.Errorf("%s on %s: %v %+v, first response was %+v", key, l.c.nodes[node].ID, err, got, want)
 			}
 		}
 	}
 	if wrong > 0 {
-		l.c.t.Errorf("%d of %d acknowledged answers do not stand", wrong, len(l.acked))
+		l.c.t.Errorf("%d of %d acknowledged responses do not stand", wrong, len(l.acked))
 	}
 }
 

@@ -125,10 +125,10 @@ func upgradeOneByOne(t *testing.T, sidecarFlags ...string) {
 		sidecars.awaitReady()
 		u.sendAndRetry()
 	}
-	for _, key := range load.answered {
+	for _, key := range load.succeeded {
 		u.send(0, "/takes/50ms", key).wantsReplay(http.StatusCreated, "run 1 of "+key)
 	}
-	if hits, want := len(u.up.hits("")), len(u.keys)+len(load.answered); hits != want {
+	if hits, want := len(u.up.hits("")), len(u.keys)+len(load.succeeded); hits != want {
 		t.Errorf("the service ran %d requests for %d keys", hits, want)
 	}
 	c.agree()

@@ -157,7 +157,7 @@ func keyed(ts *testscript.TestScript, neg bool, args []string) {
 }
 
 // breakOff listens on an address until the script ends. It reads each request, and closes the
-// connection without an answer.
+// connection without a response.
 func breakOff(ts *testscript.TestScript, neg bool, args []string) {
 	l, err := net.Listen("tcp", args[0])
 	ts.Check(err)

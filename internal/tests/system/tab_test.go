@@ -72,19 +72,19 @@ func (b *tab) try(method string, params map[string]any, result any) string {
 		if got, err = b.messages.ReadBytes(0); err != nil {
 			break
 		}
-		var answer struct {
+		var response struct {
 			ID     int
 			Result json.RawMessage
 			Error  struct{ Message string }
 		}
-		if err = json.Unmarshal(got[:len(got)-1], &answer); err != nil || answer.ID != b.calls { // otherwise it is an event
+		if err = json.Unmarshal(got[:len(got)-1], &response); err != nil || response.ID != b.calls { // otherwise it is an event
 			continue
 		}
-		if answer.Error.Message != "" {
-			return answer.Error.Message
+		if response.Error.Message != "" {
+			return response.Error.Message
 		}
 		if result != nil {
-			err = json.Unmarshal(answer.Result, result)
+			err = json.Unmarshal(response.Result, result)
 		}
 		if err == nil {
 			return ""

@@ -39,7 +39,7 @@ func TestAGatewayInFrontOfAThirdParty(t *testing.T) {
 		"Authorization", "Bearer secret", "Traceparent", "00-" + trace + "-00f067aa0ba902b7-01",
 		"Forwarded", "for=10.0.0.9", "X-Forwarded-Port", "9000", "X-Real-IP", "10.0.0.9", "Via", "1.1 inner", "Onced-Token", "onced_secret",
 	}
-	for _, path := range []string{"/v1/messages", "/v1/messages", "/secret"} { // a first run, a replay, and one that is passed through
+	for _, path := range []string{"/v1/messages", "/v1/messages", "/secret"} { // an original request, a replay, and one that is passed through
 		if r := g.send(0, path, "secret-key", header...); r.status != http.StatusCreated {
 			t.Fatalf("%s gets %d %s (%v)", path, r.status, r.body, r.err)
 		}

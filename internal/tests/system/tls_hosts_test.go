@@ -37,7 +37,7 @@ func TestThreeHostsSpeakTLS(t *testing.T) {
 	first := h.mustCreate(0, "key-in-sight", `"data-in-sight"`)
 	for i := range h.nodes {
 		if again := h.mustCreate(i, "key-in-sight", `"data-in-sight"`); !again.replayed || again.body != first.body {
-			t.Errorf("%s answers the retry with %+v", h.nodes[i].ID, again)
+			t.Errorf("%s responds to the retry with %+v", h.nodes[i].ID, again)
 		}
 	}
 	if status, body := h.ask(1, "http", "/v1/keys/plain-in-sight"); status != 400 || !strings.Contains(body, "this port speaks TLS: use https://") {

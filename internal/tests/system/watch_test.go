@@ -19,7 +19,7 @@ import (
 )
 
 // call sends a request to node i. headers are alternating names and values.
-func (c *processes) call(i int, method, path, body string, headers ...string) answer {
+func (c *processes) call(i int, method, path, body string, headers ...string) response {
 	c.t.Helper()
 	r, err := http.NewRequest(method, c.scheme+"://"+c.nodes[i].HTTP+path, strings.NewReader(body))
 	if err != nil {
@@ -37,7 +37,7 @@ func (c *processes) call(i int, method, path, body string, headers ...string) an
 	if err != nil {
 		c.t.Fatal(err)
 	}
-	return answer{res.StatusCode, string(b), res.Header.Get("Idempotent-Replayed") == "true"}
+	return response{res.StatusCode, string(b), res.Header.Get("Idempotent-Replayed") == "true"}
 }
 
 // metrics returns the metrics of node i: the sum of all values of each name.
@@ -156,7 +156,7 @@ func TestTheMetricsMove(t *testing.T) {
 	} {
 		moves(name)
 	}
-	// A node answers without the leader once it has applied the create.
+	// A node responds without the leader once it has applied the create.
 	eventually.True(t, "a replay from a node's own state", func() bool {
 		c.mustCreate(0, "created-1-1", "1")
 		return sum()["onced_local_replays_total"] > before["onced_local_replays_total"]
@@ -203,7 +203,7 @@ func TestTheLogTellsNoKeyBodyOrToken(t *testing.T) {
 	c.kill(1)
 	c.kill(2)
 	if a := c.call(0, "POST", "/v1/keys/secret-other/claim", `{"fingerprint":"secret-data"}`, token...); a.status != http.StatusServiceUnavailable {
-		t.Fatalf("without a majority: %+v", a)
+		t.Fatalf("without a quorum: %+v", a)
 	}
 	eventually.True(t, "the failure to be logged", func() bool { return strings.Contains(c.nodes[0].Log.String(), `problem=unavailable key=`) })
 	for _, p := range c.nodes {
@@ -218,17 +218,17 @@ func TestTheLogTellsNoKeyBodyOrToken(t *testing.T) {
 func TestFiftyClientsWithOneKeyOnThreeNodesRunItOnce(t *testing.T) {
 	t.Parallel()
 	c := startProcesses(t, 3)
-	all := func(call func(i int) answer) (answers []answer) {
-		answers = make([]answer, 50)
+	all := func(call func(i int) response) (responses []response) {
+		responses = make([]response, 50)
 		var wg sync.WaitGroup
-		for n := range answers {
-			wg.Go(func() { answers[n] = call(n % 3) })
+		for n := range responses {
+			wg.Go(func() { responses[n] = call(n % 3) })
 		}
 		wg.Wait()
-		return answers
+		return responses
 	}
 	first := 0
-	created := all(func(i int) answer { return c.call(i, "POST", "/create", `{"idempotencyKey":"k","data":1}`) })
+	created := all(func(i int) response { return c.call(i, "POST", "/create", `{"idempotencyKey":"k","data":1}`) })
 	for _, a := range created {
 		if a.status != http.StatusCreated || a.body != created[0].body {
 			t.Errorf("created %+v, another got %s", a, created[0].body)
@@ -241,7 +241,7 @@ func TestFiftyClientsWithOneKeyOnThreeNodesRunItOnce(t *testing.T) {
 		t.Errorf("%d first runs of a create, want 1", first)
 	}
 	granted := ""
-	for _, a := range all(func(i int) answer { return c.call(i, "POST", "/v1/keys/held/claim", "") }) {
+	for _, a := range all(func(i int) response { return c.call(i, "POST", "/v1/keys/held/claim", "") }) {
 		switch {
 		case a.status == http.StatusCreated && granted == "":
 			granted = a.body
@@ -253,12 +253,12 @@ func TestFiftyClientsWithOneKeyOnThreeNodesRunItOnce(t *testing.T) {
 	if fence == nil {
 		t.Fatalf("grant %q", granted)
 	}
-	// One completion answers all waiting requests, on every node.
-	completed := make(chan answer, 1)
+	// One completion releases all waiting requests, on every node.
+	completed := make(chan response, 1)
 	go func() {
 		completed <- c.call(1, "POST", "/v1/keys/held/complete", fmt.Sprintf(`{"fence":%s,"response":{"status":200,"body":"done"}}`, fence[1]))
 	}()
-	for _, a := range all(func(i int) answer { return c.call(i, "POST", "/v1/keys/held/claim", "", "Prefer", "wait=30") }) {
+	for _, a := range all(func(i int) response { return c.call(i, "POST", "/v1/keys/held/claim", "", "Prefer", "wait=30") }) {
 		if a.status != http.StatusOK || !a.replayed || !strings.Contains(a.body, `"body":"done"`) {
 			t.Errorf("a waiter got %+v", a)
 		}

@@ -10,7 +10,7 @@ known_node() {
 # as_operator runs a command of onced. It needs no token, and the shell's may be that of another cluster.
 as_operator() { ONCED_TOKEN='' "$bin" "$@"; }
 
-# askable prints the HTTP addresses of the nodes that can answer.
+# askable prints the HTTP addresses of the nodes that can respond.
 askable() {
   local n pid list=''
   for n in "${nodes[@]}"; do
@@ -48,7 +48,7 @@ leader() {
     fi
     sleep 0.2
   done
-  die "no node leads: most likely a majority is not running, or is paused (\"$self status\")"
+  die "no node leads: most likely a quorum is not running, or is paused (\"$self status\")"
 }
 
 # chosen prints the name of the node that an argument means.

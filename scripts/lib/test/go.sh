@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # Runs the go command for the checks of scripts/test, and condenses the output of go test.
 
-# roomy runs a command that collects garbage less often, and so needs less processor time. It
+# roomy runs a command that collects garbage less often, and so needs less CPU time. It
 # is not for tests, since onced itself heeds GOGC.
 roomy() { GOGC=300 "$@"; }
 

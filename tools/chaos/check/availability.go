@@ -27,10 +27,10 @@ const aftermath = history.Nano(3 * time.Second)
 // Succeeded reports whether the cluster served a call. A refusal such as 409 counts as served. So
 // does a 5xx that the gateway passes on from the service behind it: that has no problem type.
 func Succeeded(c *history.Call) bool {
-	if c.Answer == nil || c.Is("unavailable") || c.Is("internal") || c.Is("overloaded") {
+	if c.Response == nil || c.Is("unavailable") || c.Is("internal") || c.Is("overloaded") {
 		return false
 	}
-	return c.Answer.Status < 500 || c.Kind == history.Gateway && c.Answer.Problem == ""
+	return c.Response.Status < 500 || c.Kind == history.Gateway && c.Response.Problem == ""
 }
 
 // availability finds the gaps between successes, from the start of the run until the load ended.

@@ -1,10 +1,10 @@
-// Package check judges a history. It compares the calls on each key with a model of what
+// Package check decides whether a history is valid. It compares the calls on each key with a model of what
 // onced promises (model.go, linear.go), and the whole history with rules that name what went
 // wrong (rules.go).
 //
 // It uses nothing but the history, and knows nothing of the implementation.
 //
-// A history has calls, the requests of clients with their answers, and effects, the work that was
+// A history has calls, the requests of clients with their responses, and effects, the work that was
 // done under a claim. A call may name a purchase: what it buys. onced refuses it if another key has
 // made the same purchase.
 package check
@@ -20,7 +20,7 @@ import (
 	"github.com/onced/onced/tools/chaos/history"
 )
 
-// Options bound the judgement. Zero fields take their defaults.
+// Options bound the check. Zero fields take their defaults.
 type Options struct {
 	// Margin is how far the clocks of a majority may differ, and so how much earlier than promised
 	// a record or a lease may expire. Default 200 ms.
@@ -31,10 +31,10 @@ type Options struct {
 	// KeySteps also bounds that search, by the steps of the model. The verdict then depends on the
 	// history alone, not on the speed of the machine. Default: no bound.
 	KeySteps int
-	// MinCalls is how many calls must be answered for a verdict of valid. Default 500.
+	// MinCalls is how many calls must get a response for a verdict of valid. Default 500.
 	MinCalls int
 
-	clockSteps []*history.ClockStep // those of the history; set by Judge
+	clockSteps []*history.ClockStep // those of the history; set by History
 }
 
 func (o Options) withDefaults() Options {
@@ -76,13 +76,13 @@ type Rule struct {
 	Found    int
 }
 
-// Verdict is the judgement of a history.
+// Verdict is the result of checking a history.
 type Verdict struct {
 	Outcome  Outcome
 	Reasons  []string // why it is inconclusive
 	Findings []Finding
 	Rules    []Rule
-	// Keys is how many keys were judged one by one. Those with purchases or cancellations are not
+	// Keys is how many keys were checked one by one. Those with purchases or cancellations are not
 	// counted here, but their calls are in Calls.
 	Keys int
 	// Undecided is the number of keys whose search was given up.
@@ -101,15 +101,15 @@ type Verdict struct {
 
 // Counts are the calls by their outcome.
 type Counts struct {
-	All, Answered, Unanswered int
-	// Unsent are the unanswered calls of which nothing was sent.
+	All, WithResponse, WithoutResponse int
+	// Unsent are the calls without a response of which nothing was sent.
 	Unsent int
-	// Unavailable were answered with the problem unavailable.
+	// Unavailable got the problem unavailable.
 	Unavailable int
 }
 
-// judgement collects a Verdict.
-type judgement struct {
+// checker collects a Verdict.
+type checker struct {
 	Options   // Margin, KeyTimeout, KeySteps and MinCalls
 	h         *history.History
 	keys      []*keyHistory
@@ -124,54 +124,54 @@ type judgement struct {
 	untestedPartitions int // those whose node was sent no new key
 }
 
-// Judge judges a history. If ctx ends first, the verdict is inconclusive.
-func Judge(ctx context.Context, h *history.History, o Options) *Verdict {
+// History checks a history. If ctx ends first, the verdict is inconclusive.
+func History(ctx context.Context, h *history.History, o Options) *Verdict {
 	began := time.Now()
 	o.clockSteps = h.ClockSteps
-	j := &judgement{
+	ck := &checker{
 		Options: o.withDefaults(), h: h, keys: byKey(h), byID: map[uint64]*history.Call{},
 		examined: map[string]int{}, found: map[string]int{},
 	}
 	for _, c := range h.Calls {
-		j.byID[c.ID] = c
+		ck.byID[c.ID] = c
 	}
 	// Each check adds its findings to j. The first two see all keys.
-	j.checkOneRun() // no grant and no request did the work twice
-	for _, k := range j.keys {
-		j.checkBlockOnce(k) // a key ran again only if it had expired, or was allowed to
+	ck.checkOneRun() // no grant and no request did the work twice
+	for _, k := range ck.keys {
+		ck.checkBlockOnce(k) // a key ran again only if it had expired, or was allowed to
 	}
-	// The model and the rules for single keys cannot judge a purchase, since other keys decide
+	// The model and the rules for single keys cannot check a purchase, since other keys decide
 	// whether it is refused. So they skip keys with purchases, and keys that a client tried to cancel.
-	// checkPurchases and checkCancellations judge those from j.h, the whole history. From here on,
-	// j.keys has only the other keys.
-	j.keys = slices.DeleteFunc(j.keys, func(k *keyHistory) bool {
+	// checkPurchases and checkCancellations check those from ck.h, the whole history. From here on,
+	// ck.keys has only the other keys.
+	ck.keys = slices.DeleteFunc(ck.keys, func(k *keyHistory) bool {
 		return slices.ContainsFunc(k.calls, func(c *history.Call) bool { return c.Purchase != "" || c.Kind == history.Cancel })
 	})
-	j.checkQuorum()
-	j.checkPurchases()
-	j.checkCancellations()
-	for _, k := range j.keys {
-		j.checkSameBytes(k)
-		j.checkNotEarly(k)
-		j.checkStaysExpired(k)
-		j.checkNotLost(k)
-		j.checkLocalReads(k)
+	ck.checkQuorum()
+	ck.checkPurchases()
+	ck.checkCancellations()
+	for _, k := range ck.keys {
+		ck.checkSameBytes(k)
+		ck.checkNotEarly(k)
+		ck.checkStaysExpired(k)
+		ck.checkNotLost(k)
+		ck.checkLocalReads(k)
 	}
-	j.checkFences()
-	j.checkNamespaces()
-	j.checkResources()
-	j.checkLibrary()
-	j.checkHashes()
-	j.checkLinearizable(ctx)
-	v := &Verdict{Findings: j.findings, Keys: len(j.keys), Undecided: j.undecided, Expired: j.expired, Partitioned: j.partitioned, Library: libraryCalls(h), Availability: availability(h)}
+	ck.checkFences()
+	ck.checkNamespaces()
+	ck.checkResources()
+	ck.checkLibrary()
+	ck.checkHashes()
+	ck.checkLinearizable(ctx)
+	v := &Verdict{Findings: ck.findings, Keys: len(ck.keys), Undecided: ck.undecided, Expired: ck.expired, Partitioned: ck.partitioned, Library: libraryCalls(h), Availability: availability(h)}
 	v.ClockSteps = h.ClockSteps
 	for _, r := range allRules {
-		v.Rules = append(v.Rules, Rule{r.name, r.says, j.examined[r.name], j.found[r.name]})
+		v.Rules = append(v.Rules, Rule{r.name, r.says, ck.examined[r.name], ck.found[r.name]})
 	}
 	for _, c := range h.Calls {
 		v.Calls.count(c)
 	}
-	v.Reasons = j.doubts(ctx, v)
+	v.Reasons = ck.doubts(ctx, v)
 	switch {
 	case len(v.Findings) > 0:
 		v.Outcome = Invalid
@@ -225,75 +225,75 @@ func byKey(h *history.History) []*keyHistory {
 func (n *Counts) count(c *history.Call) {
 	n.All++
 	switch {
-	case c.Answer == nil:
-		n.Unanswered++
+	case c.Response == nil:
+		n.WithoutResponse++
 		if c.Failure == Unsent {
 			n.Unsent++
 		}
 	case c.Is("unavailable"):
 		n.Unavailable++
-		n.Answered++
+		n.WithResponse++
 	default:
-		n.Answered++
+		n.WithResponse++
 	}
 }
 
-func (j *judgement) addFinding(rule string, key history.Key, what string, calls []*history.Call, effects []*history.Effect) {
-	j.found[rule]++
-	if j.found[rule] > maxFindings {
+func (ck *checker) addFinding(rule string, key history.Key, what string, calls []*history.Call, effects []*history.Effect) {
+	ck.found[rule]++
+	if ck.found[rule] > maxFindings {
 		return
 	}
-	j.findings = append(j.findings, Finding{rule, key, what, calls, effects})
+	ck.findings = append(ck.findings, Finding{rule, key, what, calls, effects})
 }
 
 // doubts returns the reasons why a history without a finding is only inconclusive.
-func (j *judgement) doubts(ctx context.Context, v *Verdict) (why []string) {
+func (ck *checker) doubts(ctx context.Context, v *Verdict) (why []string) {
 	doubt := func(format string, args ...any) { why = append(why, fmt.Sprintf(format, args...)) }
 	switch {
-	case j.h.Cut:
+	case ck.h.Cut:
 		doubt("the history is unfinished: its last line is cut off, and was left out")
-	case j.h.End == nil:
+	case ck.h.End == nil:
 		doubt("the history is unfinished")
 	default:
-		why = append(why, j.h.End.Failures...)
+		why = append(why, ck.h.End.Failures...)
 	}
-	if v.Calls.Answered < j.MinCalls {
-		doubt("only %d calls were answered, fewer than %d", v.Calls.Answered, j.MinCalls)
+	if v.Calls.WithResponse < ck.MinCalls {
+		doubt("only %d calls got a response, fewer than %d", v.Calls.WithResponse, ck.MinCalls)
 	}
 	if ctx.Err() != nil {
 		doubt("the check was broken off")
 	}
-	if j.undecided > 0 {
-		doubt("the check of %d keys took too long", j.undecided)
+	if ck.undecided > 0 {
+		doubt("the check of %d keys took too long", ck.undecided)
 	}
-	if j.stepsExcuseAllRetries() {
+	if ck.stepsExcuseAllRetries() {
 		doubt("the clock's steps may have expired every key before its retries: run the test on a machine with a steady clock")
 	}
-	if j.h.Run.TestsExpiry && j.expired.AcrossLeaders == 0 {
+	if ck.h.Run.TestsExpiry && ck.expired.AcrossLeaders == 0 {
 		doubt("no key was seen to expire across a change of leader")
 	}
-	if slices.ContainsFunc(j.h.Calls, (*history.Call).AboutField) && !slices.ContainsFunc(j.h.Calls, isFinalList) {
+	if slices.ContainsFunc(ck.h.Calls, (*history.Call).AboutField) && !slices.ContainsFunc(ck.h.Calls, isFinalList) {
 		doubt("the unique field %s was not complete at the end", history.LateField)
 	}
-	if j.untestedPartitions > 0 {
+	if ck.untestedPartitions > 0 {
 		doubt("a partitioned leader was sent no new key")
 	}
-	for _, kind := range j.h.Run.Faults {
-		hadEffect := slices.ContainsFunc(j.h.Faults, func(f *history.Fault) bool {
+	for _, kind := range ck.h.Run.Faults {
+		hadEffect := slices.ContainsFunc(ck.h.Faults, func(f *history.Fault) bool {
 			return f.Evidence != "" && slices.Contains(strings.Split(f.Kind, "+"), kind) // "a+b": two faults at once
 		})
 		if !hadEffect {
 			doubt("nothing shows that the fault %s had an effect", kind)
 		}
 	}
-	for _, node := range j.h.Run.Nodes {
-		if c := lastCall(j.h.Calls, node); c == nil {
+	for _, node := range ck.h.Run.Nodes {
+		if c := lastCall(ck.h.Calls, node); c == nil {
 			doubt("nothing was read back from %s", node)
-		} else if c.Answer == nil || c.Answer.Status >= 500 {
+		} else if c.Response == nil || c.Response.Status >= 500 {
 			doubt("the last call to %s failed", node)
 		}
 	}
-	if !j.statesComparable() {
+	if !ck.statesComparable() {
 		doubt("the nodes were never seen at the same log index, so their state could not be compared")
 	}
 	return why

@@ -37,13 +37,13 @@ func (o Options) expiredByStep(c *history.Call, by history.Nano) bool {
 
 // stepsExcuseAllRetries reports whether the clock stepped ahead so often that no retry had to get a replay.
 // A cluster that forgets every key would pass such a run.
-func (j *judgement) stepsExcuseAllRetries() bool {
-	if !slices.ContainsFunc(j.clockSteps, func(s *history.ClockStep) bool { return s.By > 0 }) {
+func (ck *checker) stepsExcuseAllRetries() bool {
+	if !slices.ContainsFunc(ck.clockSteps, func(s *history.ClockStep) bool { return s.By > 0 }) {
 		return false
 	}
-	for _, k := range j.keys {
+	for _, k := range ck.keys {
 		for _, s := range sightings(k) {
-			if s.call.Answer.Replayed && !j.mayBeGone(k, recordedAt(k, s.digest), shortestTTL(k), s.call.End) {
+			if s.call.Response.Replayed && !ck.mayBeGone(k, recordedAt(k, s.digest), shortestTTL(k), s.call.End) {
 				return false
 			}
 		}

@@ -38,7 +38,7 @@ func TestAStepOfTheClockExcusesNoMoreThanItsSize(t *testing.T) {
 				}
 				s.create(5000, 5010, "d", false)
 				s.create(end-10, end, "e", false)
-				if broken := s.judged(t); !slices.Equal(broken, want) {
+				if broken := s.brokenRules(t); !slices.Equal(broken, want) {
 					t.Errorf("a second resource at %d ms breaks %q, want %q", end, broken, want)
 				}
 			}
@@ -54,9 +54,9 @@ func TestEachRuleThatDependsOnExpiryAllowsForAStep(t *testing.T) {
 			s.create(0, 10, "d", false)
 			s.refused(history.Get, 200, 210, "key-unknown").Final = true
 		},
-		rulePurchases: func(s *story) { s.buy("k", 0, 1, "", history.Answered); s.buy("l", 200, 2, "", history.Answered) },
-		ruleBlockOnce: func(s *story) { s.buy("k", 0, 1, "", history.Answered); s.buy("k", 200, 2, "", history.Answered) },
-		ruleCancelled: func(s *story) { s.buy("k", 0, 1, "", history.Answered); s.write(history.Cancel, 200, 210, 0) },
+		rulePurchases: func(s *story) { s.buy("k", 0, 1, "", history.Responded); s.buy("l", 200, 2, "", history.Responded) },
+		ruleBlockOnce: func(s *story) { s.buy("k", 0, 1, "", history.Responded); s.buy("k", 200, 2, "", history.Responded) },
+		ruleCancelled: func(s *story) { s.buy("k", 0, 1, "", history.Responded); s.write(history.Cancel, 200, 210, 0) },
 	} {
 		t.Run(rule, func(t *testing.T) {
 			for by, want := range map[int]string{100: rule, 2 * hour: ""} {
@@ -69,7 +69,7 @@ func TestEachRuleThatDependsOnExpiryAllowsForAStep(t *testing.T) {
 	}
 }
 
-func TestStepsThatLeaveNothingToJudgeAreDoubted(t *testing.T) {
+func TestStepsThatLeaveNothingToCheckAreDoubted(t *testing.T) {
 	for by, want := range map[int]bool{2000: false, -hour: false, hour: true} {
 		s := newStory()
 		s.h.Run.TestsExpiry, s.h.Leaders = true, []*history.Leader{{Node: "n1"}, {At: ms(5000), Node: "n2"}}
@@ -77,7 +77,7 @@ func TestStepsThatLeaveNothingToJudgeAreDoubted(t *testing.T) {
 		s.step(100, by)
 		s.create(110, 120, "d", true)
 		s.create(11_000, 11_010, "e", false)
-		doubts := strings.Join(Judge(t.Context(), &s.h, Options{}).Reasons, "\n")
+		doubts := strings.Join(History(t.Context(), &s.h, Options{}).Reasons, "\n")
 		if strings.Contains(doubts, "steady clock") != want || strings.Contains(doubts, "across a change of leader") != want {
 			t.Errorf("after a step of %d ms, the doubts are:\n%s", by, doubts)
 		}

@@ -22,34 +22,34 @@ type Expiries struct {
 //
 // Only a 201 can show that, because it has a new id each time. Any other response may be recorded again
 // with the same bytes, so those are left to the model.
-func (j *judgement) checkStaysExpired(k *keyHistory) {
+func (ck *checker) checkStaysExpired(k *keyHistory) {
 	created := firstCall(k, func(c *history.Call) bool { return c.Kind == history.Create && c.OK() && foundKeyFree(c) })
 	if created == nil {
 		return
 	}
 	follows := func(c, earlier *history.Call) bool { return c.Begin > earlier.End && showsKey(c) }
 	gone := firstCall(k, func(c *history.Call) bool { return follows(c, created) && foundKeyFree(c) })
-	earliest := j.earliestExpiry(created.Begin, endOf(created.Begin, shortestTTL(k)))
+	earliest := ck.earliestExpiry(created.Begin, endOf(created.Begin, shortestTTL(k)))
 	if gone == nil || mayBeForgotten(k, created.Begin, gone.End) || gone.End < earliest {
 		return // the last is a finding of checkNotEarly
 	}
-	j.expired.Keys++
-	if j.leaderChanged(created.End, earliest+j.Margin) {
-		j.expired.AcrossLeaders++
+	ck.expired.Keys++
+	if ck.leaderChanged(created.End, earliest+ck.Margin) {
+		ck.expired.AcrossLeaders++
 	}
 	for _, c := range k.calls {
 		if !follows(c, gone) {
 			continue
 		}
-		j.examined[ruleStaysExpired]++
-		if c.Answer.Digest == created.Answer.Digest {
-			j.addFinding(ruleStaysExpired, k.key, "an expired key came back at "+c.Node, []*history.Call{created, gone, c}, nil)
+		ck.examined[ruleStaysExpired]++
+		if c.Response.Digest == created.Response.Digest {
+			ck.addFinding(ruleStaysExpired, k.key, "an expired key came back at "+c.Node, []*history.Call{created, gone, c}, nil)
 			return
 		}
 	}
 }
 
-// showsKey reports whether c was answered from the key's current state. A local read may lag, and a
+// showsKey reports whether c was served from the key's current state. A local read may lag, and a
 // resource outlives its key.
 func showsKey(c *history.Call) bool {
 	return (c.Kind == history.Create || c.Kind == history.Get) && Succeeded(c)
@@ -63,9 +63,9 @@ func firstCall(k *keyHistory, fits func(*history.Call) bool) *history.Call {
 }
 
 // leaderChanged reports whether another node was seen to become the leader between two moments.
-func (j *judgement) leaderChanged(from, to history.Nano) bool {
+func (ck *checker) leaderChanged(from, to history.Nano) bool {
 	previous := ""
-	for _, l := range j.h.Leaders {
+	for _, l := range ck.h.Leaders {
 		if l.Node == "" {
 			continue
 		}

@@ -45,7 +45,7 @@ func TestExpiry(t *testing.T) {
 			s.create(0, 10, "d", false)
 			test.tell(s)
 			s.expect(t, test.rule)
-			v := Judge(t.Context(), &s.h, Options{})
+			v := History(t.Context(), &s.h, Options{})
 			ends := v.Rules[slices.IndexFunc(v.Rules, func(r Rule) bool { return r.Name == ruleNotEarly })].Examined
 			if v.Expired != test.want || ends != test.ends {
 				t.Errorf("it counts %+v and %d ends, want %+v and %d", v.Expired, ends, test.want, test.ends)
@@ -62,7 +62,7 @@ func TestTheTTLOfARepeatedConflictBeginsWithTheFirstOne(t *testing.T) {
 	for goneAt, rule := range map[int]string{11_000: "", 9000: ruleNotEarly} {
 		s := newStory()
 		conflict := func(at int, replayed bool) {
-			s.call(history.Create, at, at+10, &history.Answer{Status: 409, Problem: "duplicate-resource", Digest: "d", Replayed: replayed})
+			s.call(history.Create, at, at+10, &history.Response{Status: 409, Problem: "duplicate-resource", Digest: "d", Replayed: replayed})
 		}
 		s.create(0, 0, "", false)
 		conflict(100, true)

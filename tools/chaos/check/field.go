@@ -30,15 +30,15 @@ func (p periods) cover(begin, end history.Nano) bool {
 }
 
 // periodsAfter returns the periods from each call that shows a state until the next removal that may end it.
-func (j *judgement) periodsAfter(showsState func(*history.Call) bool) periods {
+func (ck *checker) periodsAfter(showsState func(*history.Call) bool) periods {
 	var removals []*history.Call
-	for _, c := range j.h.Calls {
+	for _, c := range ck.h.Calls {
 		if c.Kind == history.RemoveField && (c.OK() || c.Ambiguous() && c.Failure != Unsent) {
 			removals = append(removals, c)
 		}
 	}
 	all := periods{}
-	for _, seen := range j.h.Calls {
+	for _, seen := range ck.h.Calls {
 		if !seen.OK() || !showsState(seen) {
 			continue
 		}
@@ -64,26 +64,26 @@ func showsEnforced(c *history.Call) bool {
 }
 
 func showsComplete(c *history.Call) bool {
-	return c.OK() && c.Answer.Page != nil && c.Answer.Page.Complete
+	return c.OK() && c.Response.Page != nil && c.Response.Page.Complete
 }
 
 // isFinalList reports whether c has listed all duplicates, after the load had ended.
 func isFinalList(c *history.Call) bool {
-	return c.Final && showsComplete(c) && c.Answer.Page.Next == ""
+	return c.Final && showsComplete(c) && c.Response.Page.Next == ""
 }
 
 // lateField is what the history shows of the field and its values.
 type lateField struct {
-	*judgement
+	*checker
 	enforced, complete periods
 	resources          map[string]*resource   // by id
 	seats              []string               // in the order of their first holders
 	holders            map[string][]*resource // by seat
 }
 
-func (j *judgement) checkLateField(byID map[string]*resource, all []*resource) {
+func (ck *checker) checkLateField(byID map[string]*resource, all []*resource) {
 	f := &lateField{
-		judgement: j, enforced: j.periodsAfter(showsEnforced), complete: j.periodsAfter(showsComplete),
+		checker: ck, enforced: ck.periodsAfter(showsEnforced), complete: ck.periodsAfter(showsComplete),
 		resources: byID, holders: map[string][]*resource{},
 	}
 	for _, r := range all {
@@ -97,7 +97,7 @@ func (j *judgement) checkLateField(byID map[string]*resource, all []*resource) {
 			f.holders[seat] = append(f.holders[seat], r)
 		}
 	}
-	for _, c := range j.h.Calls {
+	for _, c := range ck.h.Calls {
 		if c.Kind == history.Search {
 			f.checkSearch(c)
 		} else if isFinalList(c) {
@@ -140,8 +140,8 @@ func (f *lateField) checkSearch(c *history.Call) {
 	f.examined[ruleUnique]++
 	seat := c.Seats[0]
 	living := f.living(seat, c)
-	switch found := f.resources[c.Answer.Resource]; {
-	case c.Answer.Resource == "" && len(living) > 0:
+	switch found := f.resources[c.Response.Resource]; {
+	case c.Response.Resource == "" && len(living) > 0:
 		f.report("a search finds nothing, though a resource has the value "+seat, living[0].created, c)
 	case found != nil && !slices.Contains(found.seats, seat):
 		f.report("a search finds a resource without the value "+seat, found.created, c)
@@ -159,7 +159,7 @@ func (f *lateField) living(seat string, c *history.Call) []*resource {
 // that no client has seen, because their creates got no response.
 func (f *lateField) checkList(c *history.Call) {
 	listed := map[history.Duplicate]bool{}
-	for _, d := range c.Answer.Page.Duplicates {
+	for _, d := range c.Response.Page.Duplicates {
 		f.examined[ruleUnique]++
 		listed[d] = true
 		r, owner := f.resources[d.ID], f.resources[d.Of]
@@ -180,10 +180,10 @@ func (f *lateField) checkList(c *history.Call) {
 		ownsSeat := func(d history.Duplicate) bool { // all other holders are listed as duplicates of d.Of
 			owner := f.resources[d.Of]
 			return (owner == nil || slices.Contains(owner.seats, seat)) && !slices.ContainsFunc(living, func(r *resource) bool {
-				return r != owner && !listed[history.Duplicate{ID: r.created.Answer.Resource, Of: d.Of}]
+				return r != owner && !listed[history.Duplicate{ID: r.created.Response.Resource, Of: d.Of}]
 			})
 		}
-		if !slices.ContainsFunc(c.Answer.Page.Duplicates, ownsSeat) {
+		if !slices.ContainsFunc(c.Response.Page.Duplicates, ownsSeat) {
 			var calls []*history.Call
 			for _, r := range living {
 				calls = append(calls, r.created)

@@ -24,15 +24,15 @@ func (s *story) unbook(name string, at int) *history.Call {
 	return c
 }
 
-func (s *story) aboutField(kind history.Kind, at int, a *history.Answer) *history.Call {
+func (s *story) aboutField(kind history.Kind, at int, a *history.Response) *history.Call {
 	s.at.Key = history.LateField
 	return s.call(kind, at, at+10, a)
 }
 
-func (s *story) addField(at int) { s.aboutField(history.AddField, at, &history.Answer{Status: 202}) }
+func (s *story) addField(at int) { s.aboutField(history.AddField, at, &history.Response{Status: 202}) }
 
 func (s *story) removeField(at int) *history.Call {
-	return s.aboutField(history.RemoveField, at, &history.Answer{Status: 204})
+	return s.aboutField(history.RemoveField, at, &history.Response{Status: 204})
 }
 
 // list adds a list of duplicates of the complete field. The pair "ba" says that r-b is a duplicate of r-a.
@@ -41,25 +41,25 @@ func (s *story) list(at int, pairs ...string) *history.Call {
 	for _, pair := range pairs {
 		page.Duplicates = append(page.Duplicates, history.Duplicate{ID: "r-" + pair[:1], Of: "r-" + pair[1:]})
 	}
-	return s.aboutField(history.Duplicates, at, &history.Answer{Status: 200, Page: page})
+	return s.aboutField(history.Duplicates, at, &history.Response{Status: 200, Page: page})
 }
 
 func (s *story) finalList(pairs ...string) { s.list(900, pairs...).Final = true }
 
 // search adds a search that finds this resource, or none for "".
 func (s *story) search(at int, seat, found string) *history.Call {
-	c := s.aboutField(history.Search, at, &history.Answer{Status: 200, Resource: found})
+	c := s.aboutField(history.Search, at, &history.Response{Status: 200, Resource: found})
 	c.Seats = []string{seat}
 	return c
 }
 
 func lose(c *history.Call) *history.Call {
-	c.End, c.Answer = history.Never, nil
+	c.End, c.Response = history.Never, nil
 	return c
 }
 
 func refuse(c *history.Call, status int, slug string) {
-	c.Answer = &history.Answer{Status: status, Problem: slug}
+	c.Response = &history.Response{Status: status, Problem: slug}
 }
 
 // In each story, r-a has got the seats 1 and 2 from 0 to 10 ms, before the field was unique.
@@ -71,7 +71,7 @@ func TestTheLateField(t *testing.T) {
 		rule string
 	}{
 		{"a duplicate before the field", func(s *story) { s.book("b", 20, "1"); s.list(100) }, valid},
-		{"a duplicate during the build", func(s *story) { s.addField(20); s.list(40).Answer.Page.Complete = false; s.book("b", 100, "1") }, valid},
+		{"a duplicate during the build", func(s *story) { s.addField(20); s.list(40).Response.Page.Complete = false; s.book("b", 100, "1") }, valid},
 		{"a duplicate that began before the field was seen complete", func(s *story) { s.list(20); s.book("b", 25, "1") }, valid},
 		{"a duplicate past the complete field", func(s *story) { s.list(20); s.book("b", 100, "3", "2") }, invalid},
 		{"a seat twice in one resource", func(s *story) { s.list(20); s.book("b", 100, "3", "3") }, valid},
@@ -84,7 +84,7 @@ func TestTheLateField(t *testing.T) {
 		{"a replay of a create whose time is unknown", func(s *story) {
 			lose(s.book("b", 15, "1"))
 			s.list(20)
-			s.book("b", 100, "1").Answer.Replayed = true
+			s.book("b", 100, "1").Response.Replayed = true
 		}, valid},
 		{"the seat of a deleted resource", func(s *story) { s.list(20); s.unbook("a", 40); s.book("b", 100, "1") }, valid},
 		{"the seat of a resource that may be deleted", func(s *story) { s.list(20); lose(s.unbook("a", 40)); s.book("b", 100, "1") }, valid},
@@ -136,8 +136,8 @@ func TestALateFieldMustBeCompleteAtTheEnd(t *testing.T) {
 	for _, complete := range []bool{false, true} {
 		s := newStory()
 		list := s.list(0)
-		list.Final, list.Answer.Page.Complete = true, complete
-		reasons := Judge(t.Context(), &s.h, Options{}).Reasons
+		list.Final, list.Response.Page.Complete = true, complete
+		reasons := History(t.Context(), &s.h, Options{}).Reasons
 		if slices.Contains(reasons, "the unique field tickets.seat was not complete at the end") == complete {
 			t.Errorf("complete is %t, and the doubts are %q", complete, reasons)
 		}

@@ -8,11 +8,11 @@ import (
 	"github.com/onced/onced/tools/chaos/history"
 )
 
-// Judge handles every history that can be read, in bounded time, and gives the same
+// History handles every history that can be read, in bounded time, and gives the same
 // verdict twice.
-func FuzzJudge(f *testing.F) {
+func FuzzHistory(f *testing.F) {
 	s := newStory()
-	s.work(s.request(0, 30, "d", false), 10, 1, upstream, history.Answered, "d")
+	s.work(s.request(0, 30, "d", false), 10, 1, upstream, history.Responded, "d")
 	s.request(40, 50, "d", true)
 	s.claim(60, 0, 2, 1)
 	s.complete(70, 80, 2, "e")
@@ -32,7 +32,7 @@ func FuzzJudge(f *testing.F) {
 			return
 		}
 		o := Options{MinCalls: 1, KeyTimeout: 200 * time.Millisecond}
-		v, again := Judge(t.Context(), h, o), Judge(t.Context(), h, o)
+		v, again := History(t.Context(), h, o), History(t.Context(), h, o)
 		undecided := len(v.Reasons) != len(again.Reasons) // the time limit was reached in one of them
 		if v.Outcome != again.Outcome && !undecided {
 			t.Errorf("it is %s, and then %s", v.Outcome, again.Outcome)

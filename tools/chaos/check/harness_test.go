@@ -12,7 +12,7 @@ import (
 func ms(n int) history.Nano { return history.Span(time.Duration(n) * time.Millisecond) }
 
 // story is a hand-written history of one key at one node. Times are in milliseconds. A
-// call with end 0 got no answer.
+// call with end 0 got no response.
 type story struct {
 	h  history.History
 	at history.Key
@@ -25,13 +25,13 @@ func newStory() *story {
 	return &story{at: history.Key{Namespace: "default", Key: "k"}, policy: history.Retry, lease: ms(1000), ttl: ms(10_000)}
 }
 
-func (s *story) call(kind history.Kind, begin, end int, a *history.Answer) *history.Call {
+func (s *story) call(kind history.Kind, begin, end int, a *history.Response) *history.Call {
 	c := &history.Call{
 		ID: uint64(len(s.h.Calls) + 1), Node: "n1", Kind: kind, Namespace: s.at.Namespace, Key: s.at.Key,
-		TTL: s.ttl, Begin: ms(begin), End: ms(end), Answer: a,
+		TTL: s.ttl, Begin: ms(begin), End: ms(end), Response: a,
 	}
 	if end == 0 {
-		c.End, c.Answer = history.Never, nil
+		c.End, c.Response = history.Never, nil
 	}
 	if kind == history.Claim || kind == history.Create {
 		c.Fingerprint, c.Policy, c.Lease = "a", s.policy, s.lease
@@ -42,20 +42,20 @@ func (s *story) call(kind history.Kind, begin, end int, a *history.Answer) *hist
 
 // claim adds a claim that was granted, with its fence and attempt number.
 func (s *story) claim(begin, end int, fence uint64, attempt int) *history.Call {
-	return s.call(history.Claim, begin, end, &history.Answer{Status: 201, State: "claimed", Fence: fence, Attempt: attempt})
+	return s.call(history.Claim, begin, end, &history.Response{Status: 201, State: "claimed", Fence: fence, Attempt: attempt})
 }
 
-// refused adds a call that was answered with a problem.
+// refused adds a call that got a problem.
 func (s *story) refused(kind history.Kind, begin, end int, slug string) *history.Call {
 	status := map[string]int{"key-reused": 422, "key-unknown": 404, "unavailable": 503}[slug]
 	if status == 0 {
 		status = 409
 	}
-	return s.call(kind, begin, end, &history.Answer{Status: status, Problem: slug})
+	return s.call(kind, begin, end, &history.Response{Status: status, Problem: slug})
 }
 
-func record(state string, fence uint64, digest string) *history.Answer {
-	return &history.Answer{Status: 200, State: state, Fence: fence, Attempt: 1, Digest: digest}
+func record(state string, fence uint64, digest string) *history.Response {
+	return &history.Response{Status: 200, State: state, Fence: fence, Attempt: 1, Digest: digest}
 }
 
 // complete adds a completion with this response.
@@ -65,9 +65,9 @@ func (s *story) complete(begin, end int, fence uint64, digest string) *history.C
 	return c
 }
 
-// write adds a call with a fence, answered with 204.
+// write adds a call with a fence, which got 204.
 func (s *story) write(kind history.Kind, begin, end int, fence uint64) *history.Call {
-	c := s.call(kind, begin, end, &history.Answer{Status: 204})
+	c := s.call(kind, begin, end, &history.Response{Status: 204})
 	c.Fence, c.Lease = fence, s.lease
 	return c
 }
@@ -78,12 +78,12 @@ func (s *story) replay(begin, end int, fence uint64, digest string) *history.Cal
 	return s.call(history.Claim, begin, end, a)
 }
 
-func (s *story) get(begin, end int, a *history.Answer) *history.Call {
+func (s *story) get(begin, end int, a *history.Response) *history.Call {
 	return s.call(history.Get, begin, end, a)
 }
 
 func (s *story) create(begin, end int, digest string, replayed bool) *history.Call {
-	return s.call(history.Create, begin, end, &history.Answer{Status: 201, Digest: digest, Replayed: replayed, Resource: "r-" + digest})
+	return s.call(history.Create, begin, end, &history.Response{Status: 201, Digest: digest, Replayed: replayed, Resource: "r-" + digest})
 }
 
 // buy adds a purchase under a key, and what its worker did.
@@ -94,12 +94,12 @@ func (s *story) buy(key string, begin int, fence uint64, allow, result string) {
 	s.work(c, begin+20, fence, "worker", result, "")
 }
 
-// buyAgain adds a purchase whose claim was granted twice, as the first answer was lost.
+// buyAgain adds a purchase whose claim was granted twice, as the first response was lost.
 func (s *story) buyAgain(key string, end int, fence uint64) {
 	s.at.Key = key
 	c := s.claim(0, end, fence, 2)
 	c.Purchase = "p"
-	s.work(c, end, fence, "worker", history.Answered, "")
+	s.work(c, end, fence, "worker", history.Responded, "")
 	s.h.Effects[len(s.h.Effects)-1].Attempt = 2
 }
 
@@ -111,19 +111,19 @@ func (s *story) work(c *history.Call, begin int, fence uint64, where, result, di
 	})
 }
 
-// request adds a request to the gateway, answered with this response.
+// request adds a request to the gateway, which got this response.
 func (s *story) request(begin, end int, digest string, replayed bool) *history.Call {
-	c := s.call(history.Gateway, begin, end, &history.Answer{Status: 201, Digest: digest, Replayed: replayed})
+	c := s.call(history.Gateway, begin, end, &history.Response{Status: 201, Digest: digest, Replayed: replayed})
 	c.Fingerprint, c.Policy, c.Lease = "a", s.policy, s.lease
 	return c
 }
 
-// judged returns the rules that the story breaks.
-func (s *story) judged(t *testing.T) (broken []string) {
+// brokenRules returns the rules that the story breaks.
+func (s *story) brokenRules(t *testing.T) (broken []string) {
 	t.Helper()
 	s.h.Run.Nodes = []string{"n1"}
 	s.h.End = &history.End{}
-	v := Judge(t.Context(), &s.h, Options{MinCalls: 1})
+	v := History(t.Context(), &s.h, Options{MinCalls: 1})
 	for _, f := range v.Findings {
 		broken = append(broken, f.Rule)
 		t.Logf("%s: %s", f.Rule, f.What)
@@ -137,7 +137,7 @@ func (s *story) judged(t *testing.T) (broken []string) {
 // expect fails the test unless the story breaks that rule, or none for "".
 func (s *story) expect(t *testing.T, rule string) {
 	t.Helper()
-	broken := s.judged(t)
+	broken := s.brokenRules(t)
 	if rule == "" && len(broken) > 0 {
 		t.Errorf("it breaks %s and should break nothing", strings.Join(broken, ", "))
 	}

@@ -33,19 +33,19 @@ func libraryCalls(h *history.History) (l LibraryCalls) {
 }
 
 // checkLibrary applies ruleLibrary. Each call of the library has a new key and no unique value, so it
-// may fail, but never for a conflict. The other rules judge these calls too: they find a resource that
+// may fail, but never for a conflict. The other rules check these calls too: they find a resource that
 // was not stored, and a retry that gets another one.
-func (j *judgement) checkLibrary() {
-	for _, c := range j.h.Calls {
-		if !c.Library || c.Answer == nil {
+func (ck *checker) checkLibrary() {
+	for _, c := range ck.h.Calls {
+		if !c.Library || c.Response == nil {
 			continue
 		}
-		j.examined[ruleLibrary]++
+		ck.examined[ruleLibrary]++
 		switch {
-		case c.Answer.Status == http.StatusConflict || c.Answer.Status == http.StatusUnprocessableEntity:
-			j.addFinding(ruleLibrary, c.Of(), "the library got a conflict for a new key", []*history.Call{c}, nil)
-		case c.Answer.OtherData:
-			j.addFinding(ruleLibrary, c.Of(), "the library returned other data than its caller sent", []*history.Call{c}, nil)
+		case c.Response.Status == http.StatusConflict || c.Response.Status == http.StatusUnprocessableEntity:
+			ck.addFinding(ruleLibrary, c.Of(), "the library got a conflict for a new key", []*history.Call{c}, nil)
+		case c.Response.OtherData:
+			ck.addFinding(ruleLibrary, c.Of(), "the library returned other data than its caller sent", []*history.Call{c}, nil)
 		}
 	}
 }

@@ -16,46 +16,46 @@ import (
 )
 
 // checkLinearizable checks that the operations on each key have an order that explains all their
-// answers. The library porcupine searches for an order that the model (model.go) allows. Keys are
+// responses. The library porcupine searches for an order that the model (model.go) allows. Keys are
 // independent, so their searches run in parallel. A key whose search takes too long is counted as
 // undecided, not as a finding.
 //
 // The operations come from the calls of clients, and from effects: the work that was seen to run
 // under a claim. A call through a gateway can be two operations, the claim and its end.
-func (j *judgement) checkLinearizable(ctx context.Context) {
-	m := model{j.Options}
-	results := make([]porcupine.CheckResult, len(j.keys))
+func (ck *checker) checkLinearizable(ctx context.Context) {
+	m := model{ck.Options}
+	results := make([]porcupine.CheckResult, len(ck.keys))
 	slots := make(chan struct{}, runtime.GOMAXPROCS(0)) // holds one value for each running search
 	var wg sync.WaitGroup
 	checked := 0
-	for ; checked < len(j.keys) && ctx.Err() == nil; checked++ {
-		i, k := checked, j.keys[checked]
+	for ; checked < len(ck.keys) && ctx.Err() == nil; checked++ {
+		i, k := checked, ck.keys[checked]
 		slots <- struct{}{}
 		wg.Go(func() {
-			results[i] = m.verdict(operations(k.calls, k.effects, j.Options), j.bounds())
+			results[i] = m.verdict(operations(k.calls, k.effects, ck.Options), ck.bounds())
 			<-slots
 		})
 	}
 	wg.Wait()
-	j.undecided += len(j.keys) - checked
-	for i, k := range j.keys[:checked] {
-		j.examined[ruleLinearizable] += len(k.calls)
+	ck.undecided += len(ck.keys) - checked
+	for i, k := range ck.keys[:checked] {
+		ck.examined[ruleLinearizable] += len(k.calls)
 		switch results[i] {
 		case porcupine.Unknown:
-			j.undecided++
+			ck.undecided++
 		case porcupine.Illegal:
-			j.reportIllegal(m, k)
+			ck.reportIllegal(m, k)
 		}
 	}
 }
 
-// reportIllegal reports a key whose answers no order of its operations explains.
-func (j *judgement) reportIllegal(m model, k *keyHistory) {
-	if j.found[ruleLinearizable] >= maxFindings { // this one is only counted, so skip the slow shrink
-		j.found[ruleLinearizable]++
+// reportIllegal reports a key whose responses no order of its operations explains.
+func (ck *checker) reportIllegal(m model, k *keyHistory) {
+	if ck.found[ruleLinearizable] >= maxFindings { // this one is only counted, so skip the slow shrink
+		ck.found[ruleLinearizable]++
 		return
 	}
-	ops := m.shrink(operations(k.calls, k.effects, j.Options), j.bounds())
+	ops := m.shrink(operations(k.calls, k.effects, ck.Options), ck.bounds())
 	var calls []*history.Call
 	for _, op := range ops {
 		if !slices.Contains(calls, op.call) {
@@ -68,7 +68,7 @@ func (j *judgement) reportIllegal(m model, k *keyHistory) {
 			effects = append(effects, e)
 		}
 	}
-	j.addFinding(ruleLinearizable, k.key, fmt.Sprintf("no order of these %d operations explains their answers", len(ops)), calls, effects)
+	ck.addFinding(ruleLinearizable, k.key, fmt.Sprintf("no order of these %d operations explains their responses", len(ops)), calls, effects)
 }
 
 // bounds limit the search for an order of one key's operations.
@@ -90,7 +90,7 @@ const shortSearch = 2000
 func (m model) verdict(ops []*operation, limits bounds) porcupine.CheckResult {
 	var certain, open []*operation
 	for _, op := range ops {
-		if op.result == unanswered && op.end == history.Never {
+		if op.result == noResponse && op.end == history.Never {
 			open = append(open, op)
 		} else {
 			certain = append(certain, op)
@@ -110,7 +110,7 @@ func (m model) verdict(ops []*operation, limits bounds) porcupine.CheckResult {
 	return m.search(ops, limits)
 }
 
-// search looks for an order of ops that explains their answers.
+// search looks for an order of ops that explains their responses.
 func (m model) search(ops []*operation, limits bounds) porcupine.CheckResult {
 	all := make([]porcupine.Operation, len(ops))
 	for i, op := range ops {
@@ -154,7 +154,7 @@ func (m model) porcupineModel(steps *int, maxSteps int) porcupine.Model {
 // shrink returns a minimal illegal part of an illegal history, for the report. First it finds the
 // shortest illegal prefix. Then it drops operations one by one, as long as the rest stays illegal.
 //
-// It drops only those that no other answer can depend on. Dropping others could invent a bug: "claim,
+// It drops only those that no other response can depend on. Dropping others could invent a bug: "claim,
 // complete, replay" is legal, but without the complete, nothing explains the replay.
 func (m model) shrink(ops []*operation, limits bounds) []*operation {
 	illegal := func(ops []*operation) bool { return m.verdict(ops, limits) == porcupine.Illegal }
@@ -169,7 +169,7 @@ func (m model) shrink(ops []*operation, limits bounds) []*operation {
 		ops = knownAt(ops, ends[n])
 	}
 	for i, op := range slices.Backward(ops) {
-		if !op.readOnly() && !unansweredAtEnd(ops, i) {
+		if !op.readOnly() && !pendingAtEnd(ops, i) {
 			continue
 		}
 		if rest := slices.Delete(slices.Clone(ops), i, i+1); illegal(rest) {
@@ -179,22 +179,22 @@ func (m model) shrink(ops []*operation, limits bounds) []*operation {
 	return ops
 }
 
-// unansweredAtEnd reports whether operation i is unanswered and began after all others had
-// returned. No answer can then show whether it took effect.
-func unansweredAtEnd(ops []*operation, i int) bool {
-	return ops[i].result == unanswered && !slices.ContainsFunc(ops, func(op *operation) bool { return op != ops[i] && op.end > ops[i].begin })
+// pendingAtEnd reports whether operation i has no response and began after all others had
+// returned. No response can then show whether it took effect.
+func pendingAtEnd(ops []*operation, i int) bool {
+	return ops[i].result == noResponse && !slices.ContainsFunc(ops, func(op *operation) bool { return op != ops[i] && op.end > ops[i].begin })
 }
 
-// knownAt returns ops as they were known at a moment. Operations in flight count as unanswered.
+// knownAt returns ops as they were known at a moment. Operations in flight count as having no response.
 func knownAt(ops []*operation, at history.Nano) []*operation {
 	var known []*operation
 	for _, op := range ops {
 		switch {
 		case op.begin > at: // not begun
-		case op.end > at && op.readOnly(): // without its answer it shows nothing
-		case op.end > at && op.result != unanswered:
+		case op.end > at && op.readOnly(): // without its response it shows nothing
+		case op.end > at && op.result != noResponse:
 			pending := *op
-			pending.result, pending.end = unanswered, history.Never
+			pending.result, pending.end = noResponse, history.Never
 			known = append(known, &pending)
 		default:
 			known = append(known, op)

@@ -9,9 +9,9 @@ import (
 	"github.com/onced/onced/tools/chaos/history"
 )
 
-// manyUnanswered returns more unanswered claims than can be searched. Each may have been
-// granted or not, in any order, and none explains the last answer.
-func manyUnanswered() *story {
+// manyWithoutResponse returns more claims without a response than can be searched. Each may have been
+// granted or not, in any order, and none explains the last response.
+func manyWithoutResponse() *story {
 	s := newStory()
 	for i := range 60 {
 		c := s.call(history.Claim, i, 0, nil)
@@ -24,14 +24,14 @@ func manyUnanswered() *story {
 // A search that reaches its step limit says so, and always after the same number of
 // steps.
 func TestTheSearchEndsAfterItsSteps(t *testing.T) {
-	s := manyUnanswered()
+	s := manyWithoutResponse()
 	o := Options{KeyTimeout: 24 * time.Hour, KeySteps: 10_000, MinCalls: 1}.withDefaults()
 	k := byKey(&s.h)[0]
 	m := model{o}
 	if got := m.verdict(operations(k.calls, k.effects, o), o.bounds()); got != porcupine.Unknown {
 		t.Fatalf("the search said %s, want %s", got, porcupine.Unknown)
 	}
-	v := Judge(t.Context(), &s.h, o)
+	v := History(t.Context(), &s.h, o)
 	if v.Undecided != 1 || v.Outcome == Valid {
 		t.Errorf("%d keys are undecided and the outcome is %s, want 1 and not valid", v.Undecided, v.Outcome)
 	}
@@ -50,21 +50,21 @@ func TestStepsThatSufficeChangeNothing(t *testing.T) {
 	}
 }
 
-// Clients retry one key while the cluster has no leader. Few of them get an answer, and each of the
+// Clients retry one key while the cluster has no leader. Few of them get a response, and each of the
 // others may have been granted the key several times. That must not make a run inconclusive.
-func TestAKeyThatIsRetriedThroughAnOutageIsJudged(t *testing.T) {
+func TestAKeyThatIsRetriedThroughAnOutageIsChecked(t *testing.T) {
 	s := newStory()
 	s.ttl = ms(6000)
 	s.request(0, 0, "", false)
 	slow := s.request(1, 0, "", false)
 	s.request(1, 0, "", false)
-	s.work(s.request(1145, 0, "", false), 1346, 1, upstream, history.Answered, "lost")
-	s.work(slow, 5928, 2, upstream, history.Answered, "d")
+	s.work(s.request(1145, 0, "", false), 1346, 1, upstream, history.Responded, "lost")
+	s.work(slow, 5928, 2, upstream, history.Responded, "d")
 	s.h.Effects[0].Attempt, s.h.Effects[1].Attempt = 2, 3
 	s.request(1180, 0, "", false)
 	s.request(3020, 0, "", false)
 	for _, begin := range []int{4170, 4180, 5240} {
-		s.request(begin, 5935, "", false).Answer = &history.Answer{Status: 409, Problem: "in-progress"}
+		s.request(begin, 5935, "", false).Response = &history.Response{Status: 409, Problem: "in-progress"}
 	}
 	for _, begin := range []int{5990, 6000, 6010} {
 		s.request(begin, begin+1, "d", true)
@@ -87,7 +87,7 @@ func TestAWrongFirstChoiceIsTakenBackSoon(t *testing.T) {
 	s.work(s.request(1, 0, "", false), 4300, 1, upstream, history.Declined, "")
 	s.h.Effects[0].Attempt = 2
 	for i := range 9 {
-		s.request(3000+i, 3001+i, "", false).Answer = &history.Answer{Status: 503, Problem: "unavailable"}
+		s.request(3000+i, 3001+i, "", false).Response = &history.Response{Status: 503, Problem: "unavailable"}
 	}
 	s.refused(history.Get, 40_000, 40_010, "key-unknown")
 

@@ -23,8 +23,8 @@ import (
 
 var histories = flag.Int("histories", 500, "how many histories the state machine makes, each from its own seed")
 
-// The judge raises no false alarm: in whatever order commands arrive, delayed or
-// repeated, the answers of the state machine are valid.
+// The checker raises no false alarm: in whatever order commands arrive, delayed or
+// repeated, the responses of the state machine are valid.
 func TestTheStateMachineIsValid(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes long")
@@ -32,7 +32,7 @@ func TestTheStateMachineIsValid(t *testing.T) {
 	undecided := 0
 	for seed := range *histories {
 		h := play(t, uint64(seed))
-		v := Judge(t.Context(), h, Options{KeyTimeout: 24 * time.Hour, KeySteps: 40_000, MinCalls: 1})
+		v := History(t.Context(), h, Options{KeyTimeout: 24 * time.Hour, KeySteps: 40_000, MinCalls: 1})
 		undecided += v.Undecided
 		for _, f := range v.Findings {
 			t.Errorf("seed %d: %s: %s", seed, f.Rule, f.What)
@@ -61,7 +61,7 @@ const (
 )
 
 // replicas are two state machines with one log and one key. The second may lag behind,
-// like a node that is cut off.
+// like a partitioned node.
 type replicas struct {
 	t       *testing.T
 	start   time.Time
@@ -123,13 +123,13 @@ func (r *replicas) lookup(m *fsm.Machine) *fsm.Record {
 }
 
 // exchange is one call at a node. Like package cluster, it sends a command again until it
-// has an answer.
+// has a response.
 type exchange struct {
 	*replicas
 	*rand.Rand
 }
 
-var errUnavailable = errors.New("no certain answer in time")
+var errUnavailable = errors.New("no certain response in time")
 
 // pass waits for as long as a message takes.
 func (x exchange) pass() {
@@ -155,7 +155,7 @@ func (x exchange) propose(c *fsm.Command) (*fsm.Outcome, error) {
 		o := x.apply(c, time.Duration(x.Int64N(int64(late))))
 		x.pass()
 		switch {
-		case x.IntN(3) == 0: // the answer is lost
+		case x.IntN(3) == 0: // the response is lost
 		case maybe && settles && (o.Code == fsm.Code_STALE_FENCE || o.Code == fsm.Code_NOT_FOUND):
 			return nil, errUnavailable
 		default:
@@ -181,7 +181,7 @@ func (x exchange) begin(c *fsm.Command, wait time.Duration) (*fsm.Outcome, error
 	}
 }
 
-// replay answers from a state that may be old, if that has a response.
+// replay responds from a state that may be old, if that has a response.
 func (x exchange) replay(c *fsm.Command) *fsm.Outcome {
 	x.mu.Lock()
 	defer x.mu.Unlock()
@@ -200,7 +200,7 @@ func (x exchange) replay(c *fsm.Command) *fsm.Outcome {
 	return &fsm.Outcome{Code: fsm.Code_REPLAY, Record: rec}
 }
 
-// abandon releases the claim that a request without an answer may have been granted.
+// abandon releases the claim that a request without a response may have been granted.
 func (x exchange) abandon(request []byte) {
 	for {
 		o, err := x.propose(&fsm.Command{Kind: fsm.Kind_READ})
@@ -215,8 +215,8 @@ func (x exchange) abandon(request []byte) {
 	}
 }
 
-// serve answers call like package api. It releases a grant whose client has gone.
-func (x exchange) serve(client context.Context, call *history.Call, c *fsm.Command) *history.Answer {
+// serve handles call like package api. It releases a grant whose client has gone.
+func (x exchange) serve(client context.Context, call *history.Call, c *fsm.Command) *history.Response {
 	var o *fsm.Outcome
 	var err error
 	if call.Kind == history.Claim || call.Kind == history.Create {
@@ -225,7 +225,7 @@ func (x exchange) serve(client context.Context, call *history.Call, c *fsm.Comma
 		o, err = x.propose(c)
 	}
 	if err != nil {
-		return &history.Answer{Status: protocol.Unavailable.Status, Problem: protocol.Unavailable.Slug}
+		return &history.Response{Status: protocol.Unavailable.Status, Problem: protocol.Unavailable.Slug}
 	}
 	if o.Code == fsm.Code_GRANTED && client.Err() != nil {
 		_, _ = x.propose(&fsm.Command{Kind: fsm.Kind_RELEASE, Fence: o.Record.Fence, Undelivered: true})
@@ -237,18 +237,18 @@ func (x exchange) serve(client context.Context, call *history.Call, c *fsm.Comma
 			o.Code = fsm.Code_NOT_FOUND
 		}
 	}
-	return answerOf(call.Kind, o)
+	return responseOf(call.Kind, o)
 }
 
-func answerOf(kind history.Kind, o *fsm.Outcome) *history.Answer {
-	a := &history.Answer{Status: 200, Replayed: o.Code == fsm.Code_REPLAY, Repeated: o.Repeated}
+func responseOf(kind history.Kind, o *fsm.Outcome) *history.Response {
+	a := &history.Response{Status: 200, Replayed: o.Code == fsm.Code_REPLAY, Repeated: o.Repeated}
 	switch o.Code {
 	case fsm.Code_OK, fsm.Code_REPLAY:
 	case fsm.Code_GRANTED, fsm.Code_CREATED:
 		a.Status = 201
 	default:
 		p := respond.ProblemOf(respond.ProblemOfOutcome(o))
-		return &history.Answer{Status: p.Status, Problem: p.Slug}
+		return &history.Response{Status: p.Status, Problem: p.Slug}
 	}
 	if o.Record == nil || kind == history.Renew {
 		return a
@@ -292,7 +292,7 @@ func play(t *testing.T, seed uint64) (h *history.History) {
 						c.work(fmt.Sprint(i, turn))
 					}
 					if seen := c.call(history.Call{Kind: history.Get}); seen.OK() && c.IntN(4) == 0 {
-						c.resolveOrForget(seen.Answer)
+						c.resolveOrForget(seen.Response)
 					}
 				}
 			})
@@ -314,14 +314,14 @@ func (c client) work(attempt string) {
 		Kind: history.Claim, Fingerprint: c.fingerprint(), AttemptID: attempt, Policy: c.policy, Lease: history.Span(c.lease),
 		Wait: history.Span(time.Duration(max(0, c.IntN(6)-3)) * time.Second),
 	})
-	if claim.Answer == nil || claim.Answer.Status != 201 {
+	if claim.Response == nil || claim.Response.Status != 201 {
 		return
 	}
-	fence := claim.Answer.Fence
+	fence := claim.Response.Fence
 	c.mu.Lock()
 	c.h.Effects = append(c.h.Effects, &history.Effect{
-		Call: claim.ID, Where: "worker", Namespace: aKey, Key: aKey, Policy: c.policy, Fence: fence, Attempt: claim.Answer.Attempt,
-		Begin: c.now(), End: c.now(), Result: history.Answered,
+		Call: claim.ID, Where: "worker", Namespace: aKey, Key: aKey, Policy: c.policy, Fence: fence, Attempt: claim.Response.Attempt,
+		Begin: c.now(), End: c.now(), Result: history.Responded,
 	})
 	c.mu.Unlock()
 	for range c.IntN(3) {
@@ -335,7 +335,7 @@ func (c client) work(attempt string) {
 }
 
 // resolveOrForget acts as an operator on what was seen.
-func (c client) resolveOrForget(seen *history.Answer) {
+func (c client) resolveOrForget(seen *history.Response) {
 	if seen.State == "unknown" {
 		c.call(history.Call{Kind: history.Resolve, Fence: seen.Fence, Retry: c.IntN(2) == 0})
 		return
@@ -363,7 +363,7 @@ func (c client) call(call history.Call) *history.Call {
 	}
 }
 
-// send makes one call and waits for its answer until the client's timeout.
+// send makes one call and waits for its response until the client's timeout.
 func (c client) send(call *history.Call) {
 	command := &fsm.Command{
 		Kind: kinds[call.Kind], Fence: call.Fence, AttemptId: call.AttemptID, Fingerprint: []byte(call.Fingerprint),
@@ -388,11 +388,11 @@ func (c client) send(call *history.Call) {
 	ctx, cancel := context.WithTimeout(context.Background(), clientTimeout+time.Duration(call.Wait))
 	defer cancel()
 	node := exchange{c.replicas, rand.New(rand.NewPCG(c.Uint64(), 0))}
-	answer := make(chan *history.Answer, 1)
+	response := make(chan *history.Response, 1)
 	call.Begin, call.End = c.now(), history.Never
-	c.running.Go(func() { answer <- node.serve(ctx, call, command) })
+	c.running.Go(func() { response <- node.serve(ctx, call, command) })
 	select {
-	case call.Answer = <-answer:
+	case call.Response = <-response:
 		call.End = c.now()
 	case <-ctx.Done():
 	}

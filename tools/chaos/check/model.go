@@ -9,16 +9,16 @@ import (
 	"github.com/onced/onced/tools/chaos/history"
 )
 
-// This file is the model of one key: which answers onced may give in a state, and which states
+// This file is the model of one key: which responses onced may give in a state, and which states
 // follow. linear.go searches with it for an order of the operations (operation.go) on each key.
 // Read state first, and then step, which calls the rest:
 //
 //	reachable      what may have happened to the key before the operation, seen by no client
-//	ifAnswered     an operation with an answer: claim, create, get, or write for all other calls
-//	ifTookEffect   an operation without an answer
+//	ifResponded     an operation with a response: claim, create, get, or write for all other calls
+//	ifTookEffect   an operation without a response
 //
 // An operation has what was sent: op.fence, and op.sent, the digest of a response to record. It
-// also has what was answered: op.result, op.answerFence, and op.digest, that of the response shown.
+// also has the response: op.result, op.responseFence, and op.digest, that of the recorded response that it shows.
 
 // phase is the main part of a state. A key is free if it has no record, and unknown if its claim
 // ended without a response.
@@ -36,16 +36,16 @@ var phaseNames = map[string]phase{"claimed": claimed, "unknown": unknown, "compl
 // state is one possible state of a key, as far as clients can observe it.
 //
 // The checker goes through the calls in all orders that their times allow, and keeps the
-// possible states after each (stateSet). A call without an answer may or may not have taken
-// effect, so it adds states. An answer removes the states in which onced would not give
+// possible states after each (stateSet). A call without a response may or may not have taken
+// effect, so it adds states. A response removes the states in which onced would not give
 // it:
 //
 //	claim: granted with fence 1      claimed
-//	complete: no answer              claimed, or completed
+//	complete: no response              claimed, or completed
 //	claim: a replay                  completed
 //	read: still claimed              none
 //
-// If no order leaves a state, the answers contradict each other, and the history is
+// If no order leaves a state, the responses contradict each other, and the history is
 // invalid.
 type state struct {
 	phase       phase
@@ -63,7 +63,7 @@ type state struct {
 	// holder is the id of the call that holds the claim.
 	holder uint64
 	// unseenEnds says how the node may end the claim without any client seeing it. For example,
-	// a gateway may store the upstream's response although its client gets no answer.
+	// a gateway may store the upstream's response although its client gets no response.
 	// unseenDigest is the digest of that response.
 	unseenEnds   unseenEnds
 	unseenDigest string
@@ -77,35 +77,35 @@ type state struct {
 	// at 5.7 s. Whatever follows the expiry happens at 5.8 s or later: hence max(s.expiredAt, ...).
 	deadline, expiredAt history.Nano
 	highestFence        uint64 // of those that clients have seen on this key
-	// resent is the last call that was granted the key but got no answer. Its node may not have
+	// resent is the last call that was granted the key but got no response. Its node may not have
 	// learned of the grant, and may send the command to the leader again, until sentUntil. If the
 	// lease or the record has expired by then, that copy is granted the key again.
 	resent *operation
-	// forgottenAnswers has a line "surface fingerprint digest" for each response that an operator
-	// has removed (onced key forget). A node that is cut off may replay it until it reconnects.
+	// forgottenResponses has a line "surface fingerprint digest" for each response that an operator
+	// has removed (onced key forget). A partitioned node may replay it until it reconnects.
 	// It is a string so that states can be compared with ==.
-	forgottenAnswers string
+	forgottenResponses string
 }
 
 // otherFence stands for a fence that no client has seen, and that differs from the one in a
-// request. ifAnswered uses it to try the case that the request's fence is stale.
+// request. ifResponded uses it to try the case that the request's fence is stale.
 const otherFence = 1<<64 - 1
 
 // absent returns s without a record.
 func (s state) absent() state {
-	return state{expiredAt: s.expiredAt, highestFence: s.highestFence, resent: s.resent, forgottenAnswers: s.forgottenAnswers}
+	return state{expiredAt: s.expiredAt, highestFence: s.highestFence, resent: s.resent, forgottenResponses: s.forgottenResponses}
 }
 
 // forgotten returns s after an operator has forgotten the key.
 func (s state) forgotten() state {
 	left := s.absent()
 	if s.phase == completed {
-		left.forgottenAnswers += forgottenPrefix(s.surface, s.fingerprint) + s.digest + "\n"
+		left.forgottenResponses += forgottenPrefix(s.surface, s.fingerprint) + s.digest + "\n"
 	}
 	return left
 }
 
-// forgottenPrefix returns a line of forgottenAnswers up to the digest.
+// forgottenPrefix returns a line of forgottenResponses up to the digest.
 func forgottenPrefix(surface history.Kind, fingerprint string) string {
 	return fmt.Sprintf("%s %q ", surface, fingerprint)
 }
@@ -211,7 +211,7 @@ func (m model) endedByNode(s state, add func(state)) {
 
 // afterRelease returns the states that a release of s may lead to. With the policy Retry, the record
 // stays if an attempt may have done the work: an earlier one, or one whose lease has expired. A
-// gateway also keeps it after some answers of the service, which the history does not tell apart.
+// gateway also keeps it after some responses of the service, which the history does not tell apart.
 func (s state) afterRelease(mayHaveRun bool, at history.Nano) []state {
 	kept := s
 	kept.phase, kept.released, kept.holder, kept.unseenEnds, kept.unseenDigest = unknown, true, 0, 0, ""
@@ -235,7 +235,7 @@ func (s state) completedWith(digest string, at history.Nano) state {
 	return s
 }
 
-// step returns every state that op can lead to from a state in from. It returns none if op's answer
+// step returns every state that op can lead to from a state in from. It returns none if op's response
 // is impossible.
 func (m model) step(from stateSet, op *operation) stateSet {
 	next := stateSet{}
@@ -248,22 +248,22 @@ func (m model) step(from stateSet, op *operation) stateSet {
 		}
 	}
 	for before := range m.reachable(from, op).all {
-		if op.result == unanswered {
+		if op.result == noResponse {
 			keep(m.ifTookEffect(before, op)...)
 		} else {
-			keep(m.ifAnswered(before, op)...)
+			keep(m.ifResponded(before, op)...)
 		}
 	}
 	for s := range from.all {
-		if op.result == unanswered && s.expiredAt <= op.end {
+		if op.result == noResponse && s.expiredAt <= op.end {
 			keep(s) // it may have had no effect
 		}
 	}
 	return next
 }
 
-// ifAnswered returns the states that op leads to from s, or none if s does not allow its answer.
-func (m model) ifAnswered(s state, op *operation) []state {
+// ifResponded returns the states that op leads to from s, or none if s does not allow its response.
+func (m model) ifResponded(s state, op *operation) []state {
 	switch op.kind {
 	case history.Claim:
 		return m.claim(s, op)
@@ -272,13 +272,13 @@ func (m model) ifAnswered(s state, op *operation) []state {
 	case history.Get:
 		return m.get(s, op)
 	}
-	// All other calls are writes. Their answer must be the one that the model wants.
+	// All other calls are writes. Their response must be the one that the model wants.
 	var next []state
 	if all, want := m.write(s, op); want == op.result {
 		next = all
 	}
 	if s.fence == 0 && s.phase != free && op.fence > s.highestFence {
-		// The record's fence is unknown, because its grant got no answer. m.write above assumed that
+		// The record's fence is unknown, because its grant got no response. m.write above assumed that
 		// it is op.fence (withFence). Now try the other case: it differs, and remains unknown.
 		other := s
 		other.fence = otherFence
@@ -292,7 +292,7 @@ func (m model) ifAnswered(s state, op *operation) []state {
 	return next
 }
 
-// onlyIf returns s as the only next state if the answer is allowed, and otherwise no state.
+// onlyIf returns s as the only next state if the response is allowed, and otherwise no state.
 func onlyIf(s state, allowed bool) []state {
 	if !allowed {
 		return nil
@@ -314,7 +314,7 @@ func (s state) matches(op *operation) bool {
 	return s.surface == op.surface && s.fingerprint == op.fingerprint
 }
 
-// claim returns the states that the answer to a claim leads to.
+// claim returns the states that the response to a claim leads to.
 func (m model) claim(s state, op *operation) []state {
 	switch op.result {
 	case keyReused:
@@ -332,12 +332,12 @@ func (m model) claim(s state, op *operation) []state {
 	return nil
 }
 
-// reused allows the answer key-reused if the key belongs to another request, or did before
+// reused allows the response key-reused if the key belongs to another request, or did before
 // it was forgotten.
 func (m model) reused(s state, op *operation) []state {
-	for line := range strings.Lines(s.forgottenAnswers) {
+	for line := range strings.Lines(s.forgottenResponses) {
 		if !strings.HasPrefix(line, forgottenPrefix(op.surface, op.fingerprint)) {
-			// The forgotten response was for another request. A node that is cut off may still have it.
+			// The forgotten response was for another request. A partitioned node may still have it.
 			return []state{s}
 		}
 	}
@@ -349,8 +349,8 @@ func (m model) reused(s state, op *operation) []state {
 func (m model) replay(s state, op *operation) []state {
 	if s.phase == completed && s.matches(op) {
 		next, ok := s, true
-		if op.answerFence != 0 {
-			next, ok = withFence(s, op.answerFence)
+		if op.responseFence != 0 {
+			next, ok = withFence(s, op.responseFence)
 		}
 		next.digest = cmp.Or(next.digest, op.digest)
 		if ok && next.digest == op.digest {
@@ -358,8 +358,8 @@ func (m model) replay(s state, op *operation) []state {
 		}
 	}
 	request := forgottenPrefix(op.surface, op.fingerprint)
-	forgotten := strings.Contains(s.forgottenAnswers, request+op.digest+"\n")
-	forgottenUnseen := strings.Contains(s.forgottenAnswers, request+"\n") // its digest may be any
+	forgotten := strings.Contains(s.forgottenResponses, request+op.digest+"\n")
+	forgottenUnseen := strings.Contains(s.forgottenResponses, request+"\n") // its digest may be any
 	return onlyIf(s, forgotten || forgottenUnseen)
 }
 
@@ -368,7 +368,7 @@ func (m model) grant(s state, op *operation) []state {
 	switch {
 	case s.phase == claimed && s.matches(op):
 		// The holder gets its own grant again: the same call, whose node sent the command
-		// twice, or another call of the same attempt, whose answer is marked repeated.
+		// twice, or another call of the same attempt, whose response is marked repeated.
 		sameCall := s.holder == op.call.ID
 		sameAttempt := op.attemptID != "" && op.attemptID == s.attemptID
 		if !sameCall && !sameAttempt {
@@ -377,22 +377,22 @@ func (m model) grant(s state, op *operation) []state {
 		if mustBeRepeated := !sameCall; op.repeated != mustBeRepeated {
 			return nil
 		}
-		next, ok := withFence(s, op.answerFence)
+		next, ok := withFence(s, op.responseFence)
 		next.unseenEnds, next.unseenDigest = op.unseenEnds, op.unseenDigest
 		return onlyIf(next, ok && op.attempt == s.attempt)
 	case !m.grantable(s, op):
 		return nil
-	case op.repeated, op.answerFence <= s.highestFence, op.attempt != nextAttempt(s):
-		return nil // the answer is not that of a new grant
+	case op.repeated, op.responseFence <= s.highestFence, op.attempt != nextAttempt(s):
+		return nil // the response is not that of a new grant
 	}
 	next := m.afterGrant(s, op)
-	next.fence, next.highestFence = op.answerFence, op.answerFence
+	next.fence, next.highestFence = op.responseFence, op.responseFence
 	return []state{next}
 }
 
 // grantable reports whether op gets the key. An unknown outcome blocks the key, except under
 // the policy Retry, and except for the call that held the claim: its node sends the command
-// again only while it has no answer, so the work has not begun.
+// again only while it has no response, so the work has not begun.
 func (m model) grantable(s state, op *operation) bool {
 	if s.phase == free || s.released {
 		return true
@@ -415,13 +415,13 @@ func (m model) afterGrant(s state, op *operation) state {
 	next.holder, next.unseenEnds, next.unseenDigest = op.call.ID, op.unseenEnds, op.unseenDigest
 	next.grantedAt = max(op.begin, s.expiredAt)
 	next.deadline = next.grantedAt + op.lease
-	if op.result == unanswered {
+	if op.result == noResponse {
 		next.resent = op
 	}
 	return next
 }
 
-// create returns the states that the answer to POST /create leads to. A copy of the call may already
+// create returns the states that the response to POST /create leads to. A copy of the call may already
 // have created the resource, unseen.
 func (m model) create(s state, op *operation) []state {
 	switch op.result {
@@ -449,7 +449,7 @@ func (m model) afterCreate(s state, op *operation) state {
 	return next
 }
 
-// get allows the answer to a read if it shows the record of s.
+// get allows the response to a read if it shows the record of s.
 func (m model) get(s state, op *operation) []state {
 	if op.result == absent {
 		return onlyIf(s, s.phase == free)
@@ -457,7 +457,7 @@ func (m model) get(s state, op *operation) []state {
 	if op.result != found || s.phase == free {
 		return nil
 	}
-	next, sameFence := withFence(s, op.answerFence)
+	next, sameFence := withFence(s, op.responseFence)
 	if !sameFence || s.phase != phaseNames[op.state] || s.attempt != op.attempt {
 		return nil
 	}
@@ -569,7 +569,7 @@ func (m model) resolve(s, next state, fenceIsCurrent bool, op *operation) (state
 	return next.absent(), done
 }
 
-// ifTookEffect returns the states that an unanswered operation may have led to from s, apart
+// ifTookEffect returns the states that an operation without a response may have led to from s, apart
 // from s itself.
 func (m model) ifTookEffect(s state, op *operation) []state {
 	switch op.kind {
@@ -584,7 +584,7 @@ func (m model) ifTookEffect(s state, op *operation) []state {
 		}
 		return nil
 	}
-	definite := *op // the write, as if it had been answered with a success
+	definite := *op // the write, as if it had succeeded
 	definite.result, definite.digest = done, op.sent
 	if all, want := m.write(s, &definite); want == done {
 		return slices.DeleteFunc(all, func(next state) bool { return next == s })

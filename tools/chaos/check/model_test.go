@@ -37,7 +37,7 @@ func TestOneKey(t *testing.T) {
 			s.refused(history.Get, 1700, 1710, "key-unknown")
 			s.refused(history.Claim, 60_000, 60_010, "in-progress")
 		}, wrong},
-		{"in flight again and again after one claim without an answer", func(s *story) {
+		{"in flight again and again after one claim without a response", func(s *story) {
 			s.call(history.Claim, 0, 0, nil)
 			for at := 60_000; at < 200_000; at += 60_000 {
 				s.refused(history.Get, at, at+10, "key-unknown")
@@ -62,14 +62,14 @@ func TestOneKey(t *testing.T) {
 			s.claim(0, 10, 1, 1)
 			s.claim(1100, 1110, 2, 2)
 		}, wrong},
-		{"granted afresh to the call that had no answer, where the policy is block", func(s *story) {
+		{"granted afresh to the call that had no response, where the policy is block", func(s *story) {
 			s.policy = history.Block
 			s.call(history.Claim, 0, 0, nil)
 			a := record("unknown", 2, "")
 			a.Attempt = 2
 			s.get(2300, 2310, a)
 		}, ""},
-		{"granted afresh to a call that had no answer, as no first attempt", func(s *story) {
+		{"granted afresh to a call that had no response, as no first attempt", func(s *story) {
 			s.policy = history.Block
 			s.claim(0, 10, 1, 1)
 			s.call(history.Claim, 1100, 0, nil)
@@ -77,13 +77,13 @@ func TestOneKey(t *testing.T) {
 			a.Attempt = 2
 			s.get(2300, 2310, a)
 		}, wrong},
-		{"granted afresh to the same call whenever its lease had ended before it was answered", func(s *story) {
+		{"granted afresh to the same call whenever its lease had ended before it got a response", func(s *story) {
 			s.claim(0, 2300, 3, 3)
 		}, ""},
 		{"granted afresh to the same call more often than leases ended", func(s *story) {
 			s.claim(0, 1500, 3, 3)
 		}, wrong},
-		{"asked before the record ended, and answered with the next one", func(s *story) {
+		{"asked before the record ended, and given the next one", func(s *story) {
 			s.claim(0, 10, 1, 1)
 			s.complete(20, 30, 1, "d")
 			s.replay(9990, 10500, 2, "e")
@@ -91,13 +91,13 @@ func TestOneKey(t *testing.T) {
 			s.claim(10100, 10110, 2, 1)
 			s.complete(10200, 10210, 2, "e")
 		}, ""},
-		{"a copy of a claim that was answered comes after the record has ended", func(s *story) {
+		{"a copy of a claim that got a response comes after the record has ended", func(s *story) {
 			s.policy = history.Block
 			s.claim(0, 10, 1, 1)
 			s.refused(history.Claim, 5000, 6000, "outcome-unknown")
 			s.get(13000, 13010, record("unknown", 2, ""))
 		}, wrong},
-		{"a copy of a claim that was answered comes after the key was given back", func(s *story) {
+		{"a copy of a claim that got a response comes after the key was given back", func(s *story) {
 			s.policy = history.Block
 			s.claim(0, 10, 1, 1)
 			s.refused(history.Claim, 100, 900, "in-progress")
@@ -124,16 +124,16 @@ func TestOneKey(t *testing.T) {
 			s.claim(1100, 1110, 2, 2)
 			s.complete(1120, 1130, 1, "d")
 		}, wrong},
-		{"a takeover that was not answered fences the first", func(s *story) {
+		{"a takeover that got no response fences the first", func(s *story) {
 			s.claim(0, 10, 1, 1)
 			s.call(history.Claim, 1100, 0, nil)
 			c := s.complete(1120, 1130, 1, "d")
-			c.Answer = &history.Answer{Status: 409, Problem: "stale-fence"}
+			c.Response = &history.Response{Status: 409, Problem: "stale-fence"}
 		}, ""},
 		{"fenced though nobody took over", func(s *story) {
 			s.claim(0, 10, 1, 1)
 			c := s.complete(1120, 1130, 1, "d")
-			c.Answer = &history.Answer{Status: 409, Problem: "stale-fence"}
+			c.Response = &history.Response{Status: 409, Problem: "stale-fence"}
 		}, wrong},
 		{"completed again with the same response", func(s *story) {
 			s.claim(0, 10, 1, 1)
@@ -145,17 +145,17 @@ func TestOneKey(t *testing.T) {
 			s.complete(20, 30, 1, "d")
 			s.complete(40, 50, 1, "e")
 		}, wrong},
-		{"a complete that was not answered was done", func(s *story) {
+		{"a complete that got no response was done", func(s *story) {
 			s.claim(0, 10, 1, 1)
 			s.complete(20, 0, 1, "d")
 			s.replay(100, 110, 1, "d")
 		}, ""},
-		{"a complete that was not answered was not done", func(s *story) {
+		{"a complete that got no response was not done", func(s *story) {
 			s.claim(0, 10, 1, 1)
 			s.complete(20, 0, 1, "d")
 			s.claim(1500, 1510, 2, 2)
 		}, ""},
-		{"a complete that was not answered comes and goes", func(s *story) {
+		{"a complete that got no response comes and goes", func(s *story) {
 			s.claim(0, 10, 1, 1)
 			s.complete(20, 0, 1, "d")
 			s.replay(100, 110, 1, "d")
@@ -164,12 +164,12 @@ func TestOneKey(t *testing.T) {
 		{"the same attempt has the same grant", func(s *story) {
 			s.claim(0, 10, 1, 1).AttemptID = "w"
 			c := s.claim(20, 30, 1, 1)
-			c.AttemptID, c.Answer.Repeated = "w", true
+			c.AttemptID, c.Response.Repeated = "w", true
 		}, ""},
 		{"another attempt has the same grant", func(s *story) {
 			s.claim(0, 10, 1, 1).AttemptID = "w"
 			c := s.claim(20, 30, 1, 1)
-			c.AttemptID, c.Answer.Repeated = "x", true
+			c.AttemptID, c.Response.Repeated = "x", true
 		}, wrong},
 		{"released, and claimed anew", func(s *story) {
 			s.claim(0, 10, 1, 1)
@@ -200,12 +200,12 @@ func TestOneKey(t *testing.T) {
 		}, wrong},
 		{"renewed after the lease, and nothing of it", func(s *story) {
 			s.claim(0, 10, 1, 1)
-			s.write(history.Renew, 1500, 1510, 1).Answer = &history.Answer{Status: 409, Problem: "stale-fence"}
+			s.write(history.Renew, 1500, 1510, 1).Response = &history.Response{Status: 409, Problem: "stale-fence"}
 			s.claim(1600, 1610, 2, 2)
 		}, ""},
 		{"failed, and unknown at once", func(s *story) {
 			s.claim(0, 10, 1, 1)
-			s.write(history.Fail, 20, 30, 1).Answer = record("unknown", 1, "")
+			s.write(history.Fail, 20, 30, 1).Response = record("unknown", 1, "")
 			s.get(40, 50, record("unknown", 1, ""))
 			s.claim(60, 70, 2, 2)
 		}, ""},
@@ -219,7 +219,7 @@ func TestOneKey(t *testing.T) {
 			s.complete(20, 30, 1, "d")
 			s.refused(history.Get, 5000, 5010, "key-unknown")
 		}, ruleNotEarly},
-		{"an unanswered claim does not make it end", func(s *story) {
+		{"a claim without a response does not make it end", func(s *story) {
 			s.claim(0, 10, 1, 1)
 			s.complete(20, 30, 1, "d")
 			s.call(history.Claim, 40, 0, nil)
@@ -275,7 +275,7 @@ func TestOneKey(t *testing.T) {
 			s.create(0, 30, "d", false)
 			s.create(10, 20, "d", true)
 		}, ""},
-		{"a create that was not answered is replayed", func(s *story) {
+		{"a create that got no response is replayed", func(s *story) {
 			s.create(0, 0, "d", false)
 			s.create(20, 30, "d", true)
 			s.create(40, 50, "d", true)
@@ -296,7 +296,7 @@ func TestOneKey(t *testing.T) {
 			s.claim(0, 3000, 2, 2)
 			s.complete(3010, 3020, 2, "d")
 		}, ""},
-		{"no answer that nothing was run, and released by itself", func(s *story) {
+		{"no response that nothing was run, and released by itself", func(s *story) {
 			s.refused(history.Claim, 0, 10, "unavailable")
 			s.refused(history.Claim, 20, 30, "in-progress")
 			s.claim(40, 50, 2, 1)
@@ -309,23 +309,23 @@ func TestOneKey(t *testing.T) {
 		{"an attempt that has come back is not", func(s *story) {
 			s.refused(history.Claim, 0, 10, "unavailable").AttemptID = "w"
 			again := s.claim(20, 30, 1, 1)
-			again.AttemptID, again.Answer.Repeated = "w", true
+			again.AttemptID, again.Response.Repeated = "w", true
 			s.claim(40, 50, 2, 1)
 		}, wrong},
 		{"an attempt has come back, and its first call takes the claim over and gives it back", func(s *story) {
 			s.call(history.Claim, 0, 0, nil).AttemptID = "w"
 			again := s.claim(900, 910, 1, 1)
-			again.AttemptID, again.Answer.Repeated = "w", true
-			s.write(history.Complete, 1500, 1510, 1).Answer = &history.Answer{Status: 409, Problem: "stale-fence"}
+			again.AttemptID, again.Response.Repeated = "w", true
+			s.write(history.Complete, 1500, 1510, 1).Response = &history.Response{Status: 409, Problem: "stale-fence"}
 			s.claim(1520, 1530, 3, 3)
 		}, ""},
-		{"a call that had no answer takes over before the lease has ended", func(s *story) {
+		{"a call that had no response takes over before the lease has ended", func(s *story) {
 			s.call(history.Claim, 0, 0, nil).AttemptID = "w"
 			again := s.claim(100, 110, 1, 1)
-			again.AttemptID, again.Answer.Repeated = "w", true
-			s.write(history.Complete, 120, 130, 1).Answer = &history.Answer{Status: 409, Problem: "stale-fence"}
+			again.AttemptID, again.Response.Repeated = "w", true
+			s.write(history.Complete, 120, 130, 1).Response = &history.Response{Status: 409, Problem: "stale-fence"}
 		}, wrong},
-		{"created by a call that is answered with the next record", func(s *story) {
+		{"created by a call that gets the next record", func(s *story) {
 			s.create(0, 10_600, "e", true)
 			s.create(10, 20, "d", true)
 			s.create(10_300, 10_400, "e", false)
@@ -363,53 +363,53 @@ func TestGatewayRequests(t *testing.T) {
 		rule string
 	}{
 		{"run once, and replayed", func(s *story) {
-			s.work(s.request(0, 30, "d", false), 10, 1, upstream, history.Answered, "d")
+			s.work(s.request(0, 30, "d", false), 10, 1, upstream, history.Responded, "d")
 			s.request(40, 50, "d", true)
 		}, ""},
 		{"run at once by two", func(s *story) {
-			s.work(s.request(0, 30, "d", false), 10, 1, upstream, history.Answered, "d")
-			s.work(s.request(0, 30, "e", false), 15, 2, upstream, history.Answered, "e")
+			s.work(s.request(0, 30, "d", false), 10, 1, upstream, history.Responded, "d")
+			s.work(s.request(0, 30, "e", false), 15, 2, upstream, history.Responded, "e")
 		}, ruleLinearizable},
-		{"answered with other bytes than the upstream's", func(s *story) {
-			s.work(s.request(0, 30, "e", false), 10, 1, upstream, history.Answered, "d")
+		{"a response with other bytes than the upstream's", func(s *story) {
+			s.work(s.request(0, 30, "e", false), 10, 1, upstream, history.Responded, "d")
 		}, ruleLinearizable},
-		{"not answered, and recorded", func(s *story) {
-			s.work(s.request(0, 0, "", false), 10, 1, upstream, history.Answered, "d")
+		{"no response, and recorded", func(s *story) {
+			s.work(s.request(0, 0, "", false), 10, 1, upstream, history.Responded, "d")
 			s.request(40, 50, "d", true)
 		}, ""},
-		{"not answered, and unknown", func(s *story) {
+		{"no response, and unknown", func(s *story) {
 			s.policy = history.Block
 			s.work(s.request(0, 0, "", false), 10, 1, upstream, history.Broken, "")
-			s.request(40, 50, "", false).Answer = &history.Answer{Status: 409, Problem: "outcome-unknown"}
+			s.request(40, 50, "", false).Response = &history.Response{Status: 409, Problem: "outcome-unknown"}
 		}, ""},
 		{"broken off, and run again where the policy is block", func(s *story) {
 			s.policy = history.Block
-			s.request(0, 20, "", false).Answer = &history.Answer{Status: 504, Problem: "outcome-unknown"}
+			s.request(0, 20, "", false).Response = &history.Response{Status: 504, Problem: "outcome-unknown"}
 			s.work(s.h.Calls[0], 10, 1, upstream, history.Broken, "")
-			s.work(s.request(40, 60, "d", false), 50, 2, upstream, history.Answered, "d")
+			s.work(s.request(40, 60, "d", false), 50, 2, upstream, history.Responded, "d")
 		}, ruleBlockOnce},
 		{"broken off, and run again where it is retry", func(s *story) {
-			s.request(0, 20, "", false).Answer = &history.Answer{Status: 504, Problem: "outcome-unknown"}
+			s.request(0, 20, "", false).Response = &history.Response{Status: 504, Problem: "outcome-unknown"}
 			s.work(s.h.Calls[0], 10, 1, upstream, history.Broken, "")
-			s.work(s.request(40, 60, "d", false), 50, 2, upstream, history.Answered, "d")
+			s.work(s.request(40, 60, "d", false), 50, 2, upstream, history.Responded, "d")
 			s.h.Effects[1].Attempt = 2
 		}, ""},
 		{"declined, and run again where the policy is block", func(s *story) {
 			s.policy = history.Block
-			s.request(0, 20, "", false).Answer = &history.Answer{Status: 503}
+			s.request(0, 20, "", false).Response = &history.Response{Status: 503}
 			s.work(s.h.Calls[0], 10, 1, upstream, history.Declined, "")
-			s.work(s.request(40, 60, "d", false), 50, 2, upstream, history.Answered, "d")
+			s.work(s.request(40, 60, "d", false), 50, 2, upstream, history.Responded, "d")
 		}, ""},
 		{"reached the upstream twice", func(s *story) {
 			c := s.request(0, 30, "d", false)
-			s.work(c, 10, 1, upstream, history.Answered, "d")
-			s.work(c, 12, 2, upstream, history.Answered, "e")
+			s.work(c, 10, 1, upstream, history.Responded, "d")
+			s.work(c, 12, 2, upstream, history.Responded, "e")
 		}, ruleOneRun},
-		{"answered without a run", func(s *story) {
+		{"a response without a run", func(s *story) {
 			s.request(0, 30, "d", false)
 		}, ruleOneRun},
-		{"ran after its answer", func(s *story) {
-			s.work(s.request(0, 30, "d", false), 40, 1, upstream, history.Answered, "d")
+		{"ran after its response", func(s *story) {
+			s.work(s.request(0, 30, "d", false), 40, 1, upstream, history.Responded, "d")
 		}, ruleOneRun},
 	} {
 		t.Run(test.name, func(t *testing.T) {

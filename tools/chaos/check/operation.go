@@ -8,11 +8,11 @@ import (
 	"github.com/onced/onced/tools/chaos/history"
 )
 
-// The checker looks for an order of the operations on a key that explains all their answers. This
+// The checker looks for an order of the operations on a key that explains all their responses. This
 // file turns the calls of the history into such operations. Most calls are one operation. There are
 // three exceptions:
 //
-//   - A call that changes nothing and shows nothing is left out, such as a read without an answer.
+//   - A call that changes nothing and shows nothing is left out, such as a read without a response.
 //   - A request to the gateway is two: the claim, and its end (gatewayOperations).
 //   - A slow claim or create may have been granted twice (secondGrant).
 
@@ -21,7 +21,7 @@ type result uint8
 
 // The comments name the kinds of calls that can have each result.
 const (
-	unanswered     result = iota // it may or may not take effect
+	noResponse     result = iota // it may or may not take effect
 	granted                      // claim
 	replayed                     // claim, create
 	inProgress                   // claim, resolve, forget
@@ -32,11 +32,11 @@ const (
 	stale                        // every write
 	absent                       // get, resolve, forget
 	found                        // get
-	ignored                      // it has no effect, and its answer says nothing about the key
+	ignored                      // it has no effect, and its response says nothing about the key
 )
 
 // operation is one step on a key. It takes effect at one moment between begin and end. If it was
-// unanswered, it may never do so.
+// left without a response, it may never do so.
 type operation struct {
 	call  *history.Call
 	kind  history.Kind
@@ -54,13 +54,13 @@ type operation struct {
 	retry       bool
 	force       bool
 
-	// What was answered.
-	result      result
-	answerFence uint64 // 0 if the answer has none
-	attempt     int
-	digest      string
-	state       string
-	repeated    bool
+	// The response.
+	result        result
+	responseFence uint64 // 0 if the response has none
+	attempt       int
+	digest        string
+	state         string
+	repeated      bool
 
 	// What the node may still do with a granted claim.
 	unseenEnds   unseenEnds
@@ -88,7 +88,7 @@ func (op *operation) sentUntil() history.Nano {
 	return min(op.end, op.begin+longestSent)
 }
 
-// readOnly reports whether the operation, as answered, changes nothing. If a history has a valid
+// readOnly reports whether the operation, given its response, changes nothing. If a history has a valid
 // order, it still has one without this operation.
 func (op *operation) readOnly() bool {
 	switch op.result {
@@ -116,7 +116,7 @@ func operations(calls []*history.Call, effects []*history.Effect, options Option
 		case history.Gateway:
 			ops = gatewayOperations(c, atUpstream[c.ID])
 		default:
-			ops = []*operation{answeredOperation(c)}
+			ops = []*operation{operationWithResponse(c)}
 		}
 		for _, op := range ops {
 			if op.result != ignored {
@@ -139,7 +139,7 @@ const (
 	Unsent = "unsent"
 )
 
-// sentOperation returns the operation with what c has sent, and without its answer.
+// sentOperation returns the operation with what c has sent, and without its response.
 func sentOperation(c *history.Call) *operation {
 	op := &operation{
 		call: c, kind: c.Kind, begin: c.Begin, end: history.Never, surface: history.Claim, fingerprint: c.Fingerprint,
@@ -154,17 +154,17 @@ func sentOperation(c *history.Call) *operation {
 	return op
 }
 
-// answeredOperation returns the operation with the answer to c, if that is definite.
-func answeredOperation(c *history.Call) *operation {
+// operationWithResponse returns the operation with the response to c, if that is definite.
+func operationWithResponse(c *history.Call) *operation {
 	op := sentOperation(c)
-	switch a := c.Answer; {
+	switch a := c.Response; {
 	case c.Kind == history.Create && c.Is(erased): // it may have created the resource, and its node has repeated the command after the erase
 		op.end = c.End
 	case !c.Ambiguous():
 		op.end, op.result = c.End, resultOf(c)
-		op.answerFence, op.attempt, op.digest, op.state, op.repeated = a.Fence, a.Attempt, a.Digest, a.State, a.Repeated
+		op.responseFence, op.attempt, op.digest, op.state, op.repeated = a.Fence, a.Attempt, a.Digest, a.State, a.Repeated
 	case c.Failure == Unsent, c.Kind == history.Get, c.Kind == history.Renew, c.Kind == history.Note:
-		op.result = ignored // without an answer, these explain no other answer
+		op.result = ignored // without a response, these explain no other response
 	case c.Kind == history.Claim: // the node releases a grant that it cannot deliver
 		op.unseenEnds = mayRelease
 	}
@@ -176,9 +176,9 @@ var resultOfProblem = map[string]result{
 	"in-progress": inProgress, "key-reused": keyReused, "outcome-unknown": outcomeUnknown, "stale-fence": stale, "key-unknown": absent,
 }
 
-// resultOf returns the result of a definite answer.
+// resultOf returns the result of a definite response.
 func resultOf(c *history.Call) result {
-	switch a := c.Answer; {
+	switch a := c.Response; {
 	case a.Problem != "" && a.Problem != "duplicate-resource": // that one is recorded like a success
 		return cmp.Or(resultOfProblem[a.Problem], ignored)
 	case c.Kind == history.Claim && a.Status == 201:
@@ -201,32 +201,32 @@ func resultOf(c *history.Call) result {
 //
 //	 0 ms   the request is sent
 //	10 ms   it reaches the upstream with fence 7   so fence 7 was granted between 0 and 10 ms
-//	30 ms   the client gets the answer             so it was completed between 10 and 30 ms
+//	30 ms   the client gets the response             so it was completed between 10 and 30 ms
 func gatewayOperations(c *history.Call, effect *history.Effect) []*operation {
 	claim := sentOperation(c)
 	switch {
 	case effect == nil && c.Failure == Unsent:
 		return nil
 	case effect == nil && !c.Ambiguous() && !heldClaim(c): // a replay, or a refusal
-		return []*operation{answeredOperation(c)}
+		return []*operation{operationWithResponse(c)}
 	case effect == nil: // if the claim was granted, the node releases it, or records an unknown outcome
 		claim.unseenEnds = mayRelease | mayFail
 		return []*operation{claim}
 	}
 	claim.result, claim.begin, claim.end = granted, min(c.Begin, effect.Begin), effect.Begin
-	claim.answerFence, claim.attempt = effect.Fence, effect.Attempt
+	claim.responseFence, claim.attempt = effect.Fence, effect.Attempt
 	end := &operation{call: c, begin: effect.Begin, end: max(effect.Begin, c.End), surface: history.Gateway, fence: effect.Fence, result: done}
-	gotAnswer := c.Answer != nil && c.Answer.Problem == "" // of the upstream
+	gotResponse := c.Response != nil && c.Response.Problem == "" // of the upstream
 	switch {
-	case effect.Result == history.Answered && gotAnswer && !c.Answer.Replayed:
-		end.kind, end.sent, end.digest, end.state = history.Complete, effect.Digest, c.Answer.Digest, "completed"
+	case effect.Result == history.Responded && gotResponse && !c.Response.Replayed:
+		end.kind, end.sent, end.digest, end.state = history.Complete, effect.Digest, c.Response.Digest, "completed"
 		return []*operation{claim, end}
-	case effect.Result == history.Declined && gotAnswer:
+	case effect.Result == history.Declined && gotResponse:
 		end.kind = history.Release
 		return []*operation{claim, end}
 	// In the other cases the client has not seen how the claim ended. The node records what the
-	// upstream has answered, if that has arrived, and otherwise an unknown outcome.
-	case effect.Result == history.Answered:
+	// upstream has responded, if that has arrived, and otherwise an unknown outcome.
+	case effect.Result == history.Responded:
 		claim.unseenEnds, claim.unseenDigest = mayComplete|mayFail, effect.Digest
 	case effect.Result == history.Declined:
 		claim.unseenEnds = mayRelease | mayFail
@@ -236,16 +236,16 @@ func gatewayOperations(c *history.Call, effect *history.Effect) []*operation {
 	return []*operation{claim}
 }
 
-// heldClaim reports whether the gateway's answer shows that the request held the claim.
+// heldClaim reports whether the gateway's response shows that the request held the claim.
 func heldClaim(c *history.Call) bool {
-	fromUpstream := c.Answer.Problem == "" && !c.Answer.Replayed
-	return fromUpstream || c.Answer.Status == 504 || c.Is("upstream-unreachable") || c.Is("upstream-failed")
+	fromUpstream := c.Response.Problem == "" && !c.Response.Replayed
+	return fromUpstream || c.Response.Status == 504 || c.Is("upstream-unreachable") || c.Is("upstream-failed")
 }
 
-// mayBeGrantedTwice reports whether an answered claim or create may also have caused a grant that
-// its client has not seen. A node sends a command to the leader until it has an answer:
+// mayBeGrantedTwice reports whether a claim or create with a response may also have caused a grant that
+// its client has not seen. A node sends a command to the leader until it has a response:
 //
-//	0.0 s   the first copy is granted the key for 1 s, and the answer is lost
+//	0.0 s   the first copy is granted the key for 1 s, and the response is lost
 //	1.1 s   the lease has expired, so the second copy is granted the key again
 //
 // The client sees only the grant at 1.1 s. That needs a call that took about as long as the lease,
@@ -256,15 +256,15 @@ func (op *operation) mayBeGrantedTwice(options Options, operatorActs bool) bool 
 	if op.kind == history.Create {
 		grantLasts = op.ttl
 	}
-	answered := op.result != unanswered && op.result != ignored
+	responded := op.result != noResponse && op.result != ignored
 	firstMayHaveEnded := operatorActs || options.mayHaveExpired(op.begin, grantLasts, op.end)
-	return answered && (op.kind == history.Claim || op.kind == history.Create) && firstMayHaveEnded
+	return responded && (op.kind == history.Claim || op.kind == history.Create) && firstMayHaveEnded
 }
 
-// secondGrant returns the extra grant that the client has not seen: op without its answer. It may
+// secondGrant returns the extra grant that the client has not seen: op without its response. It may
 // take effect before op does, like the grant at 0.0 s above.
 func (op *operation) secondGrant() *operation {
 	again := *op
-	again.result, again.unseenEnds, again.answerFence, again.attempt, again.digest = unanswered, 0, 0, 0, ""
+	again.result, again.unseenEnds, again.responseFence, again.attempt, again.digest = noResponse, 0, 0, 0, ""
 	return &again
 }

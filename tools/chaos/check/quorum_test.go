@@ -30,7 +30,7 @@ func TestAPartitionedNodeAcknowledgesNoNewKey(t *testing.T) {
 			s.h.Faults = []*history.Fault{{Nodes: []string{"n1"}, Begin: ms(900), End: ms(2500), Partitioned: &history.Period{Begin: ms(1000), End: ms(2000)}}}
 			test.tell(s)
 			s.expect(t, test.rule)
-			v := Judge(t.Context(), &s.h, Options{})
+			v := History(t.Context(), &s.h, Options{})
 			if doubted := slices.Contains(v.Reasons, "a partitioned leader was sent no new key"); v.Partitioned != test.want || doubted != (test.want.Sent == 0) {
 				t.Errorf("it counts %+v, want %+v, and its doubts are %q", v.Partitioned, test.want, v.Reasons)
 			}

@@ -9,8 +9,8 @@ import (
 // resource is what the history shows of one resource. It begins with a create, and ends with a delete.
 // Neither has an exact time, so each has two bounds:
 //
-//	10 ms   a create is answered with 201          it was created by 10 ms
-//	50 ms   a delete is sent, and gets no answer   it may be gone from 50 ms on
+//	10 ms   a create gets 201          it was created by 10 ms
+//	50 ms   a delete is sent, and gets no response   it may be gone from 50 ms on
 //	70 ms   a delete is sent, and gets 204 at 80   it is gone by 80 ms
 //
 // A delete leaves the key's record in place. So the model of the key (model.go) ignores deletes, and
@@ -25,23 +25,23 @@ type resource struct {
 	deleted  *history.Call // the first delete that was acknowledged, or nil
 }
 
-// resources returns the resources whose create was answered, by their id, and also in the order of their keys.
-func (j *judgement) resources() (byID map[string]*resource, all []*resource) {
+// resources returns the resources whose create got a response, by their id, and also in the order of their keys.
+func (ck *checker) resources() (byID map[string]*resource, all []*resource) {
 	byID = map[string]*resource{}
-	for _, k := range j.keys {
+	for _, k := range ck.keys {
 		for _, c := range k.calls {
 			if c.Kind != history.Create || !c.OK() {
 				continue
 			}
-			r := byID[c.Answer.Resource]
+			r := byID[c.Response.Resource]
 			if r == nil {
 				r = &resource{key: k, created: c, goneFrom: history.Never}
-				byID[c.Answer.Resource], all = r, append(all, r)
+				byID[c.Response.Resource], all = r, append(all, r)
 			}
 			if c.End < r.created.End {
 				r.created = c
 			}
-			if !c.Answer.Replayed && (r.original == nil || c.End < r.original.End) {
+			if !c.Response.Replayed && (r.original == nil || c.End < r.original.End) {
 				r.original = c
 			}
 			if c.Seats != nil {
@@ -52,7 +52,7 @@ func (j *judgement) resources() (byID map[string]*resource, all []*resource) {
 			}
 		}
 	}
-	for _, c := range j.h.Calls {
+	for _, c := range ck.h.Calls {
 		r := byID[c.Resource]
 		if r == nil || c.Kind != history.Delete {
 			continue
@@ -74,21 +74,21 @@ func mayHaveDeleted(c *history.Call) bool {
 }
 
 // checkResources applies ruleUnique, ruleResources and ruleDeleted.
-func (j *judgement) checkResources() {
-	byID, all := j.resources()
-	j.checkUnique(all)
-	j.checkLateField(byID, all)
-	for _, k := range j.keys {
-		j.checkErased(k)
+func (ck *checker) checkResources() {
+	byID, all := ck.resources()
+	ck.checkUnique(all)
+	ck.checkLateField(byID, all)
+	for _, k := range ck.keys {
+		ck.checkErased(k)
 	}
-	for _, c := range j.h.Calls {
+	for _, c := range ck.h.Calls {
 		switch {
 		case c.Ambiguous() || c.Is("overloaded"): // it shows nothing
 		case c.Kind == history.Resource && byID[c.Resource] != nil:
-			j.checkRead(byID[c.Resource], c)
-		case c.Is("duplicate-resource") && !c.Answer.Replayed: // a replay repeats what was true earlier
-			if r := byID[c.Answer.Resource]; r != nil && j.goneDuring(r, c) {
-				j.addFinding(ruleDeleted, c.Of(), "a deleted resource still holds its unique value", []*history.Call{r.created, r.deleted, c}, nil)
+			ck.checkRead(byID[c.Resource], c)
+		case c.Is("duplicate-resource") && !c.Response.Replayed: // a replay repeats what was true earlier
+			if r := byID[c.Response.Resource]; r != nil && ck.goneDuring(r, c) {
+				ck.addFinding(ruleDeleted, c.Of(), "a deleted resource still holds its unique value", []*history.Call{r.created, r.deleted, c}, nil)
 			}
 		}
 	}
@@ -100,17 +100,17 @@ func (r *resource) coexisted(other *resource) bool {
 }
 
 // checkUnique finds two resources that had the same unique value at the same time.
-func (j *judgement) checkUnique(all []*resource) {
+func (ck *checker) checkUnique(all []*resource) {
 	holders := map[history.Key][]*resource{} // by namespace and value
 	for _, r := range all {
-		j.examined[ruleUnique]++
+		ck.examined[ruleUnique]++
 		if r.unique == "" {
 			continue
 		}
 		value := history.Key{Namespace: r.created.Namespace, Key: r.unique}
 		for _, other := range holders[value] {
 			if r.coexisted(other) {
-				j.addFinding(ruleUnique, r.key.key, "two resources have the same unique value", []*history.Call{other.created, r.created}, nil)
+				ck.addFinding(ruleUnique, r.key.key, "two resources have the same unique value", []*history.Call{other.created, r.created}, nil)
 			}
 		}
 		holders[value] = append(holders[value], r)
@@ -122,36 +122,36 @@ const erased = "response-not-kept"
 
 // checkErased checks that a response is erased only by an erasing delete, and is then gone from every node. A node
 // that lags may still replay it, so only the read-back must show that.
-func (j *judgement) checkErased(k *keyHistory) {
+func (ck *checker) checkErased(k *keyHistory) {
 	erasures := slices.DeleteFunc(slices.Clone(k.calls), func(c *history.Call) bool { return !c.Erase || !mayHaveDeleted(c) })
 	for _, c := range k.calls {
 		if c.Kind != history.Create {
 			continue
 		}
 		if c.Is(erased) && !slices.ContainsFunc(erasures, func(e *history.Call) bool { return e.Begin <= c.End }) {
-			j.addFinding(ruleNotLost, k.key, "a response is gone from "+c.Node+", though no delete has erased it", []*history.Call{c}, nil)
+			ck.addFinding(ruleNotLost, k.key, "a response is gone from "+c.Node+", though no delete has erased it", []*history.Call{c}, nil)
 		}
 		for _, e := range erasures {
-			if c.Final && c.OK() && e.OK() && e.End < c.Begin && c.Answer.Resource == e.Resource {
-				j.addFinding(ruleDeleted, k.key, "an erased response is still there at "+c.Node, []*history.Call{e, c}, nil)
+			if c.Final && c.OK() && e.OK() && e.End < c.Begin && c.Response.Resource == e.Resource {
+				ck.addFinding(ruleDeleted, k.key, "an erased response is still there at "+c.Node, []*history.Call{e, c}, nil)
 			}
 		}
 	}
 }
 
 // checkRead checks that a read returns r unchanged while it exists, and 404 afterwards.
-func (j *judgement) checkRead(r *resource, read *history.Call) {
+func (ck *checker) checkRead(r *resource, read *history.Call) {
 	if read.Begin < r.created.End {
 		return
 	}
-	j.examined[ruleResources]++
-	unchanged := read.Answer.Status == 200 && read.Answer.Digest == r.created.Answer.Digest
-	deleted := read.Answer.Status == 404 && r.goneFrom <= read.End
+	ck.examined[ruleResources]++
+	unchanged := read.Response.Status == 200 && read.Response.Digest == r.created.Response.Digest
+	deleted := read.Response.Status == 404 && r.goneFrom <= read.End
 	switch {
-	case j.goneDuring(r, read) && !deleted:
-		j.addFinding(ruleDeleted, read.Of(), "a deleted resource is still there at "+read.Node, []*history.Call{r.created, r.deleted, read}, nil)
+	case ck.goneDuring(r, read) && !deleted:
+		ck.addFinding(ruleDeleted, read.Of(), "a deleted resource is still there at "+read.Node, []*history.Call{r.created, r.deleted, read}, nil)
 	case !unchanged && !deleted:
-		j.addFinding(ruleResources, read.Of(), "a created resource is gone, or changed, at "+read.Node, []*history.Call{r.created, read}, nil)
+		ck.addFinding(ruleResources, read.Of(), "a created resource is gone, or changed, at "+read.Node, []*history.Call{r.created, read}, nil)
 	}
 }
 
@@ -159,7 +159,7 @@ func (j *judgement) checkRead(r *resource, read *history.Call) {
 //
 // A deleted resource can come back in one way. A node that has not learned the result of a create sends
 // its command again, with the same id. If the key has expired or was forgotten by then, that copy creates.
-func (j *judgement) goneDuring(r *resource, c *history.Call) bool {
+func (ck *checker) goneDuring(r *resource, c *history.Call) bool {
 	if r.deleted == nil || r.deleted.End >= c.Begin {
 		return false
 	}
@@ -167,9 +167,9 @@ func (j *judgement) goneDuring(r *resource, c *history.Call) bool {
 		mayHaveMadeIt := x.Kind == history.Create && x.Failure != Unsent && x.Begin <= r.created.End
 		return mayHaveMadeIt && (x.Ambiguous() || x.End >= r.goneFrom)
 	})
-	if stillSent && j.mayBeGone(r.key, recordedAt(r.key, r.created.Answer.Digest), shortestTTL(r.key), c.End) {
+	if stillSent && ck.mayBeGone(r.key, recordedAt(r.key, r.created.Response.Digest), shortestTTL(r.key), c.End) {
 		return false
 	}
-	j.examined[ruleDeleted]++
+	ck.examined[ruleDeleted]++
 	return true
 }

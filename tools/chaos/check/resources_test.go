@@ -8,16 +8,16 @@ import (
 
 // remove adds a delete of the resource r-d.
 func (s *story) remove(begin, end, status int) *history.Call {
-	c := s.call(history.Delete, begin, end, &history.Answer{Status: status})
+	c := s.call(history.Delete, begin, end, &history.Response{Status: status})
 	c.Resource = "r-d"
 	return c
 }
 
 // read adds a read of the resource r-d, which finds this response, or none for "".
 func (s *story) read(begin, end int, digest string) *history.Call {
-	a := &history.Answer{Status: 200, Digest: digest}
+	a := &history.Response{Status: 200, Digest: digest}
 	if digest == "" {
-		a = &history.Answer{Status: 404, Problem: "not-found"}
+		a = &history.Response{Status: 404, Problem: "not-found"}
 	}
 	c := s.call(history.Resource, begin, end, a)
 	c.Resource = "r-d"
@@ -34,7 +34,7 @@ func (s *story) sameValue(begin, end int) *history.Call {
 
 // duplicate is sameValue, refused because of r-d.
 func (s *story) duplicate(begin, end int) {
-	s.sameValue(begin, end).Answer = &history.Answer{Status: 409, Problem: "duplicate-resource", Digest: "e", Resource: "r-d"}
+	s.sameValue(begin, end).Response = &history.Response{Status: 409, Problem: "duplicate-resource", Digest: "e", Resource: "r-d"}
 }
 
 // A node repeats a command until it learns the outcome. Meanwhile a retry at another node can get the resource, and erase it.
@@ -60,11 +60,11 @@ func TestDeletes(t *testing.T) {
 		{"there during a delete", func(s *story) { s.remove(20, 45, 204); s.read(40, 50, "d") }, ""},
 		{"changed during a delete", func(s *story) { s.remove(20, 45, 204); s.read(40, 50, "e") }, ruleResources},
 		{"gone before a delete", func(s *story) { s.read(20, 30, ""); s.remove(40, 50, 204) }, ruleResources},
-		{"gone at some time after a delete without an answer", func(s *story) { s.remove(20, 0, 0); s.read(40, 50, "d"); s.read(60, 70, "") }, ""},
+		{"gone at some time after a delete without a response", func(s *story) { s.remove(20, 0, 0); s.read(40, 50, "d"); s.read(60, 70, "") }, ""},
 		{"gone after a delete that was not sent", func(s *story) { s.remove(20, 0, 0).Failure = Unsent; s.read(40, 50, "") }, ruleResources},
 		{"there after a node refused the delete", func(s *story) { s.remove(20, 30, 405); s.read(40, 50, "d") }, ""},
 		{"gone after a node refused the delete", func(s *story) { s.remove(20, 30, 409); s.read(40, 50, "") }, ruleResources},
-		{"a read that finds no memory", func(s *story) { s.read(40, 50, "").Answer = &history.Answer{Status: 503, Problem: "overloaded"} }, ""},
+		{"a read that finds no memory", func(s *story) { s.read(40, 50, "").Response = &history.Response{Status: 503, Problem: "overloaded"} }, ""},
 		{"a retry after a delete is replayed", func(s *story) { s.remove(20, 30, 204); s.create(40, 50, "d", true) }, ""},
 		{"a retry after a delete creates", func(s *story) { s.remove(20, 30, 204); s.create(40, 50, "e", false) }, ruleLinearizable},
 		{"a retry after an erasing delete gets 410", func(s *story) {
@@ -75,7 +75,7 @@ func TestDeletes(t *testing.T) {
 		{"a retry before an erasing delete gets 410", func(s *story) { s.refused(history.Create, 20, 30, erased); s.remove(40, 50, 204).Erase = true }, ruleNotLost},
 		{"gone after an erasing delete that a node has yet to apply", func(s *story) {
 			c := s.remove(20, 30, 409)
-			c.Erase, c.Answer.Problem = true, "conflict"
+			c.Erase, c.Response.Problem = true, "conflict"
 			s.read(40, 50, "")
 			s.refused(history.Create, 40, 50, erased)
 		}, ""},

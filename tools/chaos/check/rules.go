@@ -11,15 +11,15 @@ import (
 )
 
 // The rules for the whole history. The model (model.go) can only say that no order of the calls on a
-// key explains their answers. Each rule here names what went wrong.
+// key explains their responses. Each rule here names what went wrong.
 //
-// The history has each call with its times and its answer, and each effect: work that was done
+// The history has each call with its times and its response, and each effect: work that was done
 // under a claim. A digest is the hash of a response. Final calls read the keys back after the load.
 // The upstream is the service behind the gateway. A purchase is what a client buys, perhaps under
 // several keys. Of() is the key of a call or effect, with its namespace. Package history explains
 // all fields.
 //
-// Each check below applies one rule, and counts in j.examined what it has looked at. A check with a
+// Each check below applies one rule, and counts in ck.examined what it has looked at. A check with a
 // keyHistory runs once for each key, whose calls are ordered by their begin. ruleLinearizable has no
 // check here: linear.go applies it, with the model. resources.go applies the rules for resources,
 // with field.go, expiry.go ruleStaysExpired, quorum.go ruleQuorum, and library.go ruleLibrary. clock.go says
@@ -71,41 +71,41 @@ var allRules = []struct{ name, says string }{
 	{ruleCancelled, "a cancelled request never runs, and a request that has started cannot be cancelled (cancellations)"},
 }
 
-// checkOneRun applies ruleOneRun: each effect needs a grant of its own. And if a gateway answers as
+// checkOneRun applies ruleOneRun: each effect needs a grant of its own. And if a gateway responds as
 // if it had run a request, there must be an effect.
-func (j *judgement) checkOneRun() {
+func (ck *checker) checkOneRun() {
 	type grant struct {
 		history.Key
 		fence uint64
 	}
 	byGrant := map[grant]*history.Effect{}
 	byCall := map[uint64]*history.Effect{}
-	for _, e := range j.h.Effects {
-		j.examined[ruleOneRun]++
-		c := j.byID[e.Call]
+	for _, e := range ck.h.Effects {
+		ck.examined[ruleOneRun]++
+		c := ck.byID[e.Call]
 		granted := grant{e.Of(), e.Fence}
 		asked := c != nil && c.Of() == e.Of() && (c.Kind == history.Claim || c.Kind == history.Gateway)
 		switch {
 		case byGrant[granted] != nil:
-			j.addFinding(ruleOneRun, e.Of(), fmt.Sprintf("the claim with fence %d ran twice", e.Fence), j.callsOf(byGrant[granted], e), []*history.Effect{byGrant[granted], e})
+			ck.addFinding(ruleOneRun, e.Of(), fmt.Sprintf("the claim with fence %d ran twice", e.Fence), ck.callsOf(byGrant[granted], e), []*history.Effect{byGrant[granted], e})
 		case e.Where == upstream && byCall[e.Call] != nil:
-			j.addFinding(ruleOneRun, e.Of(), "one request reached the upstream twice", j.callsOf(e), []*history.Effect{byCall[e.Call], e})
+			ck.addFinding(ruleOneRun, e.Of(), "one request reached the upstream twice", ck.callsOf(e), []*history.Effect{byCall[e.Call], e})
 		case !asked:
-			j.addFinding(ruleOneRun, e.Of(), "work was done that no call asked for", j.callsOf(e), []*history.Effect{e})
-		case c.Kind == history.Claim && (c.Answer == nil || c.Answer.Fence != e.Fence):
-			j.addFinding(ruleOneRun, e.Of(), "work was done without a claim granted", j.callsOf(e), []*history.Effect{e})
+			ck.addFinding(ruleOneRun, e.Of(), "work was done that no call asked for", ck.callsOf(e), []*history.Effect{e})
+		case c.Kind == history.Claim && (c.Response == nil || c.Response.Fence != e.Fence):
+			ck.addFinding(ruleOneRun, e.Of(), "work was done without a claim granted", ck.callsOf(e), []*history.Effect{e})
 		case c.End < e.Begin && c.Kind == history.Gateway:
-			j.addFinding(ruleOneRun, e.Of(), "work was done after its request was answered", j.callsOf(e), []*history.Effect{e})
+			ck.addFinding(ruleOneRun, e.Of(), "work was done after its request got a response", ck.callsOf(e), []*history.Effect{e})
 		}
 		byGrant[granted], byCall[e.Call] = e, e
 	}
-	for _, c := range j.h.Calls {
-		if c.Kind != history.Gateway || c.Answer == nil || c.Answer.Problem != "" || c.Answer.Replayed {
+	for _, c := range ck.h.Calls {
+		if c.Kind != history.Gateway || c.Response == nil || c.Response.Problem != "" || c.Response.Replayed {
 			continue
 		}
-		j.examined[ruleOneRun]++
+		ck.examined[ruleOneRun]++
 		if e := byCall[c.ID]; e == nil || e.Where != upstream {
-			j.addFinding(ruleOneRun, c.Of(), "a request was answered as if it had run, and did not reach the upstream", []*history.Call{c}, nil)
+			ck.addFinding(ruleOneRun, c.Of(), "a request got a response as if it had run, and did not reach the upstream", []*history.Call{c}, nil)
 		}
 	}
 }
@@ -115,18 +115,18 @@ func (j *judgement) checkOneRun() {
 //
 // The check need not excuse a purchase that was freed. The test's clients (package
 // load) free none after a charge, and none expires within a run, unless the clock steps.
-func (j *judgement) checkPurchases() {
+func (ck *checker) checkPurchases() {
 	type purchase struct{ namespace, name string }
 	made := map[purchase]*history.Effect{}
-	for _, e := range sortedByFence(j.h.Effects) {
-		c := j.byID[e.Call]
+	for _, e := range sortedByFence(ck.h.Effects) {
+		c := ck.byID[e.Call]
 		if c == nil || c.Purchase == "" || e.Result == history.Declined {
 			continue
 		}
-		j.examined[rulePurchases]++
+		ck.examined[rulePurchases]++
 		bought := purchase{c.Namespace, c.Purchase}
-		if first := made[bought]; first != nil && first.Of() != e.Of() && !j.bothAllowed(first, e) && !j.expiredByStep(j.byID[first.Call], e.Begin) {
-			j.addFinding(rulePurchases, e.Of(), "it was purchased a second time, under another key", j.callsOf(first, e), []*history.Effect{first, e})
+		if first := made[bought]; first != nil && first.Of() != e.Of() && !ck.bothAllowed(first, e) && !ck.expiredByStep(ck.byID[first.Call], e.Begin) {
+			ck.addFinding(rulePurchases, e.Of(), "it was purchased a second time, under another key", ck.callsOf(first, e), []*history.Effect{first, e})
 		}
 		made[bought] = e
 	}
@@ -145,47 +145,47 @@ func sortedByFence(effects []*history.Effect) []*history.Effect {
 //
 // The check need not excuse a key that was freed. The test's clients never forget or
 // resolve a key that they cancel, and none expires within a run, unless the clock steps.
-func (j *judgement) checkCancellations() {
+func (ck *checker) checkCancellations() {
 	begun := map[history.Key]*history.Effect{}
-	for _, e := range j.h.Effects {
+	for _, e := range ck.h.Effects {
 		if e.Result != history.Declined {
 			begun[e.Of()] = e
 		}
 	}
-	for _, c := range j.h.Calls {
+	for _, c := range ck.h.Calls {
 		if c.Kind != history.Cancel || !c.OK() {
 			continue
 		}
-		j.examined[ruleCancelled]++
-		if e := begun[c.Of()]; e != nil && !j.expiredByStep(c, e.Begin) && !j.expiredByStep(j.byID[e.Call], c.End) {
-			j.addFinding(ruleCancelled, c.Of(), "its work began, and it was cancelled", append(j.callsOf(e), c), []*history.Effect{e})
+		ck.examined[ruleCancelled]++
+		if e := begun[c.Of()]; e != nil && !ck.expiredByStep(c, e.Begin) && !ck.expiredByStep(ck.byID[e.Call], c.End) {
+			ck.addFinding(ruleCancelled, c.Of(), "its work began, and it was cancelled", append(ck.callsOf(e), c), []*history.Effect{e})
 		}
 	}
 }
 
 // bothAllowed reports whether a client wanted both purchases. It shows that with Call.Allow, which names
 // the earlier purchase. second has the higher fence, so usually its call has Allow. But a claim whose
-// answer was lost is granted again with a new fence, and that can reverse the order. With keys k and l:
+// response was lost is granted again with a new fence, and that can reverse the order. With keys k and l:
 //
-//	k is granted fence 1, and the answer is lost
+//	k is granted fence 1, and the response is lost
 //	l names k in Allow, and is granted fence 2
 //	k's claim is sent again, and is granted fence 3 as attempt 2
 //
 // Here first is the effect of l, and second that of k. So the Allow is on the call of first.
-func (j *judgement) bothAllowed(first, second *history.Effect) bool {
-	if j.byID[second.Call].Allow != "" {
+func (ck *checker) bothAllowed(first, second *history.Effect) bool {
+	if ck.byID[second.Call].Allow != "" {
 		return true
 	}
 	sum := sha256.Sum256([]byte(cmp.Or(second.Namespace, "default") + "\x00" + second.Key))
 	operation := hex.EncodeToString(sum[:16]) // as fsm.Key.Operation: the id by which Allow names second's key
 	grantedAgain := second.Attempt > 1
 	allowsBesideSecond := func(c *history.Call) bool { return c.Allow == operation }
-	return grantedAgain && j.byID[first.Call].Allow != "" && slices.ContainsFunc(j.h.Calls, allowsBesideSecond)
+	return grantedAgain && ck.byID[first.Call].Allow != "" && slices.ContainsFunc(ck.h.Calls, allowsBesideSecond)
 }
 
-func (j *judgement) callsOf(effects ...*history.Effect) (calls []*history.Call) {
+func (ck *checker) callsOf(effects ...*history.Effect) (calls []*history.Call) {
 	for _, e := range effects {
-		if c := j.byID[e.Call]; c != nil && !slices.Contains(calls, c) {
+		if c := ck.byID[e.Call]; c != nil && !slices.Contains(calls, c) {
 			calls = append(calls, c)
 		}
 	}
@@ -195,13 +195,13 @@ func (j *judgement) callsOf(effects ...*history.Effect) (calls []*history.Call) 
 // checkBlockOnce applies ruleBlockOnce: if the work of two grants was done, the record must have ended
 // between them, or somebody let the key run again. Grants are ordered by fence, and not by the time
 // of their work, since the first request may have been delayed.
-func (j *judgement) checkBlockOnce(k *keyHistory) {
+func (ck *checker) checkBlockOnce(k *keyHistory) {
 	effects := sortedByFence(k.effects)
 	for i, second := range effects {
 		if second.Policy != history.Block {
 			continue
 		}
-		j.examined[ruleBlockOnce]++
+		ck.examined[ruleBlockOnce]++
 		if i == 0 {
 			continue
 		}
@@ -211,13 +211,13 @@ func (j *judgement) checkBlockOnce(k *keyHistory) {
 		}
 		// granted is the earliest moment at which the first claim may have been granted.
 		ttl, granted := history.Nano(0), first.Begin
-		if c := j.byID[first.Call]; c != nil {
+		if c := ck.byID[first.Call]; c != nil {
 			ttl, granted = c.TTL, min(granted, c.Begin)
 		}
-		if j.mayHaveExpired(granted, ttl, second.Begin) || mayRunAgain(k, granted, second.Begin) {
+		if ck.mayHaveExpired(granted, ttl, second.Begin) || mayRunAgain(k, granted, second.Begin) {
 			continue
 		}
-		j.addFinding(ruleBlockOnce, k.key, "it ran twice, and nothing let it run again", j.callsOf(first, second), []*history.Effect{first, second})
+		ck.addFinding(ruleBlockOnce, k.key, "it ran twice, and nothing let it run again", ck.callsOf(first, second), []*history.Effect{first, second})
 	}
 }
 
@@ -243,10 +243,10 @@ type sighting struct {
 
 func sightings(k *keyHistory) (all []sighting) {
 	for _, c := range k.calls {
-		if c.Answer == nil || c.Answer.Digest == "" || c.Kind == history.Resource {
+		if c.Response == nil || c.Response.Digest == "" || c.Kind == history.Resource {
 			continue
 		}
-		all = append(all, sighting{c, c.Answer.Digest})
+		all = append(all, sighting{c, c.Response.Digest})
 	}
 	return all
 }
@@ -275,7 +275,7 @@ func endOf(from, span history.Nano) history.Nano {
 func recordedAt(k *keyHistory, digest string) history.Nano {
 	made := history.Never
 	for _, c := range k.calls {
-		first := c.Kind == history.Create && c.Answer != nil && !c.Answer.Replayed && c.Answer.Digest == digest
+		first := c.Kind == history.Create && c.Response != nil && !c.Response.Replayed && c.Response.Digest == digest
 		if first || c.Sent == digest {
 			made = min(made, c.Begin)
 		}
@@ -287,9 +287,9 @@ func recordedAt(k *keyHistory, digest string) history.Nano {
 	}
 	// A 409 has the same bytes if it is recorded again after its key has expired. So a client may have seen it before made.
 	seenEarlier := slices.ContainsFunc(k.calls, func(c *history.Call) bool {
-		return c.Is("duplicate-resource") && c.Answer.Digest == digest && c.End < made
+		return c.Is("duplicate-resource") && c.Response.Digest == digest && c.End < made
 	})
-	if made == history.Never || seenEarlier { // a call without an answer made it
+	if made == history.Never || seenEarlier { // a call without a response made it
 		made = k.calls[0].Begin
 	}
 	return made
@@ -303,18 +303,18 @@ func mayBeForgotten(k *keyHistory, from, to history.Nano) bool {
 
 // mayBeGone reports whether a record that was made at one moment may have expired, or been
 // forgotten, by a later one.
-func (j *judgement) mayBeGone(k *keyHistory, made, ttl, by history.Nano) bool {
-	return j.mayHaveExpired(made, ttl, by) || mayBeForgotten(k, made, by)
+func (ck *checker) mayBeGone(k *keyHistory, made, ttl, by history.Nano) bool {
+	return ck.mayHaveExpired(made, ttl, by) || mayBeForgotten(k, made, by)
 }
 
 // checkSameBytes applies ruleSameBytes. A key may only have two different responses if the record
 // of one had ended, by expiry or by an operator, before the other was recorded.
 //
 // Usually the later call sees the newer response. It may see the older one if both calls were in
-// flight at the same time, or if it was answered by a node that did not know the newer one yet.
-func (j *judgement) checkSameBytes(k *keyHistory) {
+// flight at the same time, or if it got its response from a node that did not know the newer one yet.
+func (ck *checker) checkSameBytes(k *keyHistory) {
 	all, ttl := sightings(k), shortestTTL(k)
-	j.examined[ruleSameBytes] += len(all)
+	ck.examined[ruleSameBytes] += len(all)
 	made := map[string]history.Nano{} // by digest: the earliest moment at which it may have been recorded
 	for _, s := range all {
 		if _, ok := made[s.digest]; !ok {
@@ -322,12 +322,12 @@ func (j *judgement) checkSameBytes(k *keyHistory) {
 		}
 	}
 	// mayReplace reports whether b's response may have been recorded after a's record had ended.
-	mayReplace := func(a, b sighting) bool { return j.mayBeGone(k, made[a.digest], ttl, b.call.End) }
+	mayReplace := func(a, b sighting) bool { return ck.mayBeGone(k, made[a.digest], ttl, b.call.End) }
 	// outdated reports whether later may come from a node that did not know the newer response yet.
-	// A local read may lag. And a node that is cut off misses a forget, and replays the old response.
+	// A local read may lag. And a partitioned node misses a forget, and replays the old response.
 	outdated := func(later sighting) bool {
 		mayLag := later.call.Kind == history.GetLocal && !later.call.Final
-		return mayLag || later.call.Answer.Replayed && mayBeForgotten(k, made[later.digest], later.call.End)
+		return mayLag || later.call.Response.Replayed && mayBeForgotten(k, made[later.digest], later.call.End)
 	}
 	for i, later := range all {
 		for _, earlier := range all[:i] {
@@ -341,15 +341,15 @@ func (j *judgement) checkSameBytes(k *keyHistory) {
 			if mayReplace(later, earlier) && (overlap || outdated(later)) { // it saw the older one, and may do so
 				continue
 			}
-			j.addFinding(ruleSameBytes, k.key, "two answers differ within the retention", []*history.Call{earlier.call, later.call}, nil)
+			ck.addFinding(ruleSameBytes, k.key, "two responses differ within the retention", []*history.Call{earlier.call, later.call}, nil)
 			return
 		}
 	}
 }
 
-// checkNotEarly applies ruleNotEarly: if an answer shows that the key was free, no earlier answer may
+// checkNotEarly applies ruleNotEarly: if a response shows that the key was free, no earlier response may
 // show a record or a lease that must still have been there.
-func (j *judgement) checkNotEarly(k *keyHistory) {
+func (ck *checker) checkNotEarly(k *keyHistory) {
 	for i, c := range k.calls {
 		if !foundKeyFree(c) || c.Kind == history.GetLocal {
 			continue
@@ -360,57 +360,57 @@ func (j *judgement) checkNotEarly(k *keyHistory) {
 		if !slices.ContainsFunc(k.calls[:i], wasHeld) {
 			continue // a new key
 		}
-		j.examined[ruleNotEarly]++
+		ck.examined[ruleNotEarly]++
 		for _, before := range k.calls[:i] {
-			if wasHeld(before) && j.endedEarly(k, before, c) {
+			if wasHeld(before) && ck.endedEarly(k, before, c) {
 				break
 			}
 		}
 	}
 }
 
-// foundKeyFree reports whether the answer to c shows that no record or lease held the key.
+// foundKeyFree reports whether the response to c shows that no record or lease held the key.
 func foundKeyFree(c *history.Call) bool {
 	switch {
-	case c.Answer == nil:
+	case c.Response == nil:
 		return false
-	case c.Answer.Problem != "":
+	case c.Response.Problem != "":
 		return c.Is("key-unknown")
-	case c.Answer.Replayed:
+	case c.Response.Replayed:
 		return false
 	case c.Kind == history.Create:
-		return !c.Answer.Repeated
+		return !c.Response.Repeated
 	}
 	return isNewGrant(c)
 }
 
 // isNewGrant reports whether c was granted a claim that its attempt did not have yet.
 func isNewGrant(c *history.Call) bool {
-	return c.Kind == history.Claim && c.Answer != nil && c.Answer.Status == 201 && !c.Answer.Repeated
+	return c.Kind == history.Claim && c.Response != nil && c.Response.Status == 201 && !c.Response.Repeated
 }
 
-// showsResponse reports whether the answer to c shows that the key had a recorded response.
+// showsResponse reports whether c's result shows that the key had a recorded response.
 func showsResponse(c *history.Call) bool {
 	// Of all problems, only duplicate-resource is a response that is recorded.
-	if c.Answer == nil || c.Answer.Problem != "" && !c.Is("duplicate-resource") {
+	if c.Response == nil || c.Response.Problem != "" && !c.Is("duplicate-resource") {
 		return false
 	}
-	firstAtGateway := c.Kind == history.Gateway && !c.Answer.Replayed // the gateway may have failed to record it
-	return c.Answer.Digest != "" && c.Kind != history.Resource && !firstAtGateway
+	firstAtGateway := c.Kind == history.Gateway && !c.Response.Replayed // the gateway may have failed to record it
+	return c.Response.Digest != "" && c.Kind != history.Resource && !firstAtGateway
 }
 
 // endedEarly reports whether the record or lease that before shows had ended too early, by the time
 // that c found the key free. It records that as a finding.
-func (j *judgement) endedEarly(k *keyHistory, before, c *history.Call) bool {
-	a, ttl := before.Answer, shortestTTL(k)
-	withinLease := isNewGrant(before) && !j.mayHaveExpired(before.Begin, before.Lease, c.End)
+func (ck *checker) endedEarly(k *keyHistory, before, c *history.Call) bool {
+	a, ttl := before.Response, shortestTTL(k)
+	withinLease := isNewGrant(before) && !ck.mayHaveExpired(before.Begin, before.Lease, c.End)
 	made := recordedAt(k, a.Digest)
 	switch {
-	case showsResponse(before) && !j.mayBeGone(k, made, ttl, c.End):
-		j.addFinding(ruleNotEarly, k.key, fmt.Sprintf("a record ended within %v of a retention of %v", c.End-made, ttl), []*history.Call{before, c}, nil)
+	case showsResponse(before) && !ck.mayBeGone(k, made, ttl, c.End):
+		ck.addFinding(ruleNotEarly, k.key, fmt.Sprintf("a record ended within %v of a retention of %v", c.End-made, ttl), []*history.Call{before, c}, nil)
 		return true
 	case withinLease && !c.Is("key-unknown") && !mayHaveEndedClaim(k, before, c):
-		j.addFinding(ruleNotEarly, k.key, fmt.Sprintf("a lease of %v ended within %v", before.Lease, c.End-before.Begin), []*history.Call{before, c}, nil)
+		ck.addFinding(ruleNotEarly, k.key, fmt.Sprintf("a lease of %v ended within %v", before.Lease, c.End-before.Begin), []*history.Call{before, c}, nil)
 		return true
 	}
 	return false
@@ -427,7 +427,7 @@ func mayHaveEndedClaim(k *keyHistory, granted, c *history.Call) bool {
 
 // checkNotLost applies ruleNotLost: every node must still return an acknowledged response that
 // cannot have expired.
-func (j *judgement) checkNotLost(k *keyHistory) {
+func (ck *checker) checkNotLost(k *keyHistory) {
 	last, ttl := sighting{}, shortestTTL(k)
 	for _, s := range sightings(k) {
 		if !s.call.Final && (last.call == nil || s.call.End > last.call.End) {
@@ -439,14 +439,14 @@ func (j *judgement) checkNotLost(k *keyHistory) {
 	}
 	made := recordedAt(k, last.digest)
 	for _, c := range k.calls {
-		// A resource and an erased response are left to checkResources. An ambiguous answer, overloaded and key-reused show no response.
+		// A resource and an erased response are left to checkResources. An ambiguous result, overloaded and key-reused show no recorded response.
 		readsBack := c.Final && c.Kind != history.Resource && !c.Ambiguous() && !c.Is("overloaded") && !c.Is("key-reused") && !c.Is(erased)
-		if !readsBack || j.mayBeGone(k, made, ttl, c.End) {
+		if !readsBack || ck.mayBeGone(k, made, ttl, c.End) {
 			continue
 		}
-		j.examined[ruleNotLost]++
-		if c.Answer.Digest != last.digest {
-			j.addFinding(ruleNotLost, k.key, "an acknowledged response is gone from "+c.Node, []*history.Call{last.call, c}, nil)
+		ck.examined[ruleNotLost]++
+		if c.Response.Digest != last.digest {
+			ck.addFinding(ruleNotLost, k.key, "an acknowledged response is gone from "+c.Node, []*history.Call{last.call, c}, nil)
 			return
 		}
 	}
@@ -454,12 +454,12 @@ func (j *judgement) checkNotLost(k *keyHistory) {
 
 // checkLocalReads applies ruleLocalReads: a node's local state may be old, but must have
 // existed.
-func (j *judgement) checkLocalReads(k *keyHistory) {
+func (ck *checker) checkLocalReads(k *keyHistory) {
 	responses := map[string]bool{} // the digests of all that may have been recorded
 	unseen := false                // a response that no client has seen may have been recorded
 	for _, c := range k.calls {
-		if c.Answer != nil && c.Kind != history.GetLocal {
-			responses[c.Answer.Digest] = true
+		if c.Response != nil && c.Kind != history.GetLocal {
+			responses[c.Response.Digest] = true
 		}
 		responses[c.Sent] = true
 		unseen = unseen || c.Kind == history.Create && c.Ambiguous()
@@ -468,12 +468,12 @@ func (j *judgement) checkLocalReads(k *keyHistory) {
 		responses[e.Digest] = true
 	}
 	for _, c := range k.calls {
-		if c.Kind != history.GetLocal || c.Answer == nil {
+		if c.Kind != history.GetLocal || c.Response == nil {
 			continue
 		}
-		j.examined[ruleLocalReads]++
-		if c.Answer.State == "completed" && !responses[c.Answer.Digest] && !unseen {
-			j.addFinding(ruleLocalReads, k.key, c.Node+" holds a response that nobody sent", []*history.Call{c}, nil)
+		ck.examined[ruleLocalReads]++
+		if c.Response.State == "completed" && !responses[c.Response.Digest] && !unseen {
+			ck.addFinding(ruleLocalReads, k.key, c.Node+" holds a response that nobody sent", []*history.Call{c}, nil)
 		}
 	}
 }
@@ -488,24 +488,24 @@ type grantSpan struct {
 
 // checkFences applies ruleFences: if a claim was granted after another one had been, whatever their
 // keys, its fence must be higher.
-func (j *judgement) checkFences() {
+func (ck *checker) checkFences() {
 	var all []grantSpan
-	for _, c := range j.h.Calls {
+	for _, c := range ck.h.Calls {
 		if isNewGrant(c) {
-			all = append(all, grantSpan{c, nil, c.Answer.Fence, c.Begin, c.End})
+			all = append(all, grantSpan{c, nil, c.Response.Fence, c.Begin, c.End})
 		}
 	}
 	// A gateway's client sees no grant. So take the fence from the first request of the call that
 	// reached the upstream. It was granted between the begin of the call and that of the work.
 	seen := map[uint64]bool{}
-	for _, e := range j.h.Effects {
-		if c := j.byID[e.Call]; c != nil && e.Where == upstream && !seen[e.Call] {
+	for _, e := range ck.h.Effects {
+		if c := ck.byID[e.Call]; c != nil && e.Where == upstream && !seen[e.Call] {
 			seen[e.Call] = true
 			all = append(all, grantSpan{c, e, e.Fence, c.Begin, max(c.Begin, e.Begin)})
 		}
 	}
-	j.examined[ruleFences] += len(all)
-	j.checkFencesDiffer(all)
+	ck.examined[ruleFences] += len(all)
+	ck.checkFencesDiffer(all)
 	// Go through the grants by their begin, and keep the highest fence of those that ended before.
 	ended := slices.Clone(all)
 	slices.SortFunc(ended, func(a, b grantSpan) int { return cmp.Compare(a.end, b.end) })
@@ -519,83 +519,83 @@ func (j *judgement) checkFences() {
 			}
 		}
 		if highest.call != nil && g.fence < highest.fence {
-			j.addFenceFinding(fmt.Sprintf("fence %d was granted after %d had been", g.fence, highest.fence), highest, g)
+			ck.addFenceFinding(fmt.Sprintf("fence %d was granted after %d had been", g.fence, highest.fence), highest, g)
 		}
 	}
 }
 
 // checkFencesDiffer finds fences that two claims got.
-func (j *judgement) checkFencesDiffer(all []grantSpan) {
+func (ck *checker) checkFencesDiffer(all []grantSpan) {
 	byFence := map[uint64]grantSpan{}
 	for _, g := range all {
 		if other, taken := byFence[g.fence]; taken {
-			j.addFenceFinding(fmt.Sprintf("fence %d was granted to two claims", g.fence), other, g)
+			ck.addFenceFinding(fmt.Sprintf("fence %d was granted to two claims", g.fence), other, g)
 		}
 		byFence[g.fence] = g
 	}
 }
 
-func (j *judgement) addFenceFinding(what string, a, b grantSpan) {
+func (ck *checker) addFenceFinding(what string, a, b grantSpan) {
 	var effects []*history.Effect
 	for _, g := range []grantSpan{a, b} {
 		if g.effect != nil {
 			effects = append(effects, g.effect)
 		}
 	}
-	j.addFinding(ruleFences, b.call.Of(), what, []*history.Call{a.call, b.call}, effects)
+	ck.addFinding(ruleFences, b.call.Of(), what, []*history.Call{a.call, b.call}, effects)
 }
 
 // checkNamespaces applies ruleNamespaces: a response must have been made for the key that gets it.
 // Its body names that key (Owner), and so does the call that sent or caused it.
-func (j *judgement) checkNamespaces() {
+func (ck *checker) checkNamespaces() {
 	made := map[string]*history.Call{}
-	for _, c := range j.h.Calls {
+	for _, c := range ck.h.Calls {
 		if c.Sent != "" {
 			made[c.Sent] = c
 		}
 	}
-	for _, e := range j.h.Effects {
-		if c := j.byID[e.Call]; c != nil && e.Digest != "" {
+	for _, e := range ck.h.Effects {
+		if c := ck.byID[e.Call]; c != nil && e.Digest != "" {
 			made[e.Digest] = c
 		}
 	}
-	for _, c := range j.h.Calls {
-		if c.Answer == nil || c.Answer.Digest == "" && c.Answer.Owner == "" {
+	for _, c := range ck.h.Calls {
+		if c.Response == nil || c.Response.Digest == "" && c.Response.Owner == "" {
 			continue
 		}
-		j.examined[ruleNamespaces]++
-		switch maker := made[c.Answer.Digest]; {
-		case c.Answer.Owner != "" && c.Answer.Owner != c.Of().String():
-			j.addFinding(ruleNamespaces, c.Of(), "it was answered with the response of "+c.Answer.Owner, []*history.Call{c}, nil)
+		ck.examined[ruleNamespaces]++
+		switch maker := made[c.Response.Digest]; {
+		case c.Response.Owner != "" && c.Response.Owner != c.Of().String():
+			ck.addFinding(ruleNamespaces, c.Of(), "it got the response of "+c.Response.Owner, []*history.Call{c}, nil)
 		case maker != nil && maker.Of() != c.Of():
-			j.addFinding(ruleNamespaces, c.Of(), "it was answered with the response of "+maker.Of().String(), []*history.Call{maker, c}, nil)
+			ck.addFinding(ruleNamespaces, c.Of(), "it got the response of "+maker.Of().String(), []*history.Call{maker, c}, nil)
 		}
 	}
 }
 
 // checkHashes applies ruleHashes: nodes at the same log index must have the same hash of their state.
-func (j *judgement) checkHashes() {
+func (ck *checker) checkHashes() {
 	byIndex := map[uint64]*history.State{}
-	for _, s := range j.h.States {
-		j.examined[ruleHashes]++
+	for _, s := range ck.h.States {
+		ck.examined[ruleHashes]++
 		if other := byIndex[s.Index]; other != nil && other.Hash != s.Hash {
-			j.addFinding(ruleHashes, history.Key{}, fmt.Sprintf("%s and %s have applied %d entries and hold different state", other.Node, s.Node, s.Index), nil, nil)
+			ck.addFinding(ruleHashes, history.Key{}, fmt.Sprintf("%s and %s have applied %d entries and hold different state", other.Node, s.Node, s.Index), nil, nil)
 		}
 		byIndex[s.Index] = s
 	}
 }
 
 // statesComparable reports whether all nodes were seen at the same applied index.
-func (j *judgement) statesComparable() bool {
+func (ck *checker) statesComparable() bool {
 	byIndex := map[uint64]map[string]bool{}
-	for _, s := range j.h.States {
+	for _, s := range ck.h.States {
 		if byIndex[s.Index] == nil {
 			byIndex[s.Index] = map[string]bool{}
 		}
 		byIndex[s.Index][s.Node] = true
-		if len(byIndex[s.Index]) == len(j.h.Run.Nodes) {
+		if len(byIndex[s.Index]) == len(ck.h.Run.Nodes) {
 			return true
 		}
 	}
-	return len(j.h.Run.Nodes) == 1
+	return len(ck.h.Run.Nodes) == 1
 }

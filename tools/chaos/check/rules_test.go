@@ -19,31 +19,31 @@ func TestRules(t *testing.T) {
 	}{
 		{"a worker works without a claim", func(s *story) {
 			c := s.refused(history.Claim, 0, 10, "unavailable")
-			s.work(c, 20, 1, "worker", history.Answered, "")
+			s.work(c, 20, 1, "worker", history.Responded, "")
 		}, ruleOneRun},
 		{"one claim is worked on twice", func(s *story) {
 			c := s.claim(0, 10, 1, 1)
-			s.work(c, 20, 1, "worker", history.Answered, "")
-			s.work(c, 30, 1, "worker", history.Answered, "")
+			s.work(c, 20, 1, "worker", history.Responded, "")
+			s.work(c, 30, 1, "worker", history.Responded, "")
 		}, ruleOneRun},
 		{"a blocked key runs again once an operator lets it", func(s *story) {
 			s.policy = history.Block
-			s.work(s.claim(0, 10, 1, 1), 20, 1, "worker", history.Answered, "")
+			s.work(s.claim(0, 10, 1, 1), 20, 1, "worker", history.Responded, "")
 			s.write(history.Resolve, 1500, 1510, 1).Retry = true
-			s.work(s.claim(1520, 1530, 2, 1), 1540, 2, "worker", history.Answered, "")
+			s.work(s.claim(1520, 1530, 2, 1), 1540, 2, "worker", history.Responded, "")
 		}, ""},
 		{"a request that was long on its way runs after the one that an operator let in", func(s *story) {
 			s.policy = history.Block
 			first := s.claim(0, 10, 1, 1)
 			s.write(history.Resolve, 1500, 1510, 1).Retry = true
-			s.work(s.claim(1520, 1530, 2, 1), 1540, 2, "worker", history.Answered, "")
-			s.work(first, 1600, 1, "worker", history.Answered, "")
+			s.work(s.claim(1520, 1530, 2, 1), 1540, 2, "worker", history.Responded, "")
+			s.work(first, 1600, 1, "worker", history.Responded, "")
 		}, ""},
 		{"it runs after one that nobody let in", func(s *story) {
 			s.policy = history.Block
 			first := s.claim(0, 10, 1, 1)
-			s.work(s.claim(1520, 1530, 2, 1), 1540, 2, "worker", history.Answered, "")
-			s.work(first, 1600, 1, "worker", history.Answered, "")
+			s.work(s.claim(1520, 1530, 2, 1), 1540, 2, "worker", history.Responded, "")
+			s.work(first, 1600, 1, "worker", history.Responded, "")
 		}, ruleBlockOnce},
 		{"fences of two keys in the order of time", func(s *story) {
 			s.claim(0, 10, 1, 1)
@@ -66,36 +66,36 @@ func TestRules(t *testing.T) {
 			s.claim(20, 30, 2, 1)
 		}, ruleFences},
 		{"a purchase under two keys", func(s *story) {
-			s.buy("k", 0, 1, "", history.Answered)
-			s.buy("l", 100, 2, "", history.Answered)
+			s.buy("k", 0, 1, "", history.Responded)
+			s.buy("l", 100, 2, "", history.Responded)
 		}, rulePurchases},
 		{"a purchase that the client allows", func(s *story) {
-			s.buy("k", 0, 1, "", history.Answered)
-			s.buy("l", 100, 2, "operation of k", history.Answered)
+			s.buy("k", 0, 1, "", history.Responded)
+			s.buy("l", 100, 2, "operation of k", history.Responded)
 		}, ""},
 		{"a purchase after one that was allowed", func(s *story) {
-			s.buy("l", 0, 2, "operation of k", history.Answered)
-			s.buy("m", 100, 3, "", history.Answered)
+			s.buy("l", 0, 2, "operation of k", history.Responded)
+			s.buy("m", 100, 3, "", history.Responded)
 		}, rulePurchases},
 		{"a claim is granted again after a purchase that was allowed beside it", func(s *story) {
-			s.buy("l", 0, 2, fsm.Key{Namespace: "default", Key: "k"}.Operation(), history.Answered)
+			s.buy("l", 0, 2, fsm.Key{Namespace: "default", Key: "k"}.Operation(), history.Responded)
 			s.buyAgain("k", 2000, 3)
 		}, ""},
 		{"it is granted again after one that was allowed beside another", func(s *story) {
-			s.buy("l", 0, 2, fsm.Key{Namespace: "default", Key: "m"}.Operation(), history.Answered)
+			s.buy("l", 0, 2, fsm.Key{Namespace: "default", Key: "m"}.Operation(), history.Responded)
 			s.buyAgain("k", 2000, 3)
 		}, rulePurchases},
 		{"it is granted again after one that nobody allowed", func(s *story) {
-			s.buy("l", 0, 2, "", history.Answered)
+			s.buy("l", 0, 2, "", history.Responded)
 			s.buyAgain("k", 2000, 3)
 		}, rulePurchases},
 		{"a purchase after one that was declined", func(s *story) {
 			s.buy("k", 0, 1, "", history.Declined)
-			s.buy("l", 100, 2, "", history.Answered)
+			s.buy("l", 100, 2, "", history.Responded)
 		}, ""},
 		{"a cancelled purchase that runs later", func(s *story) {
 			s.call(history.Cancel, 0, 10, record("cancelled", 1, "409"))
-			s.buy("k", 100, 2, "", history.Answered)
+			s.buy("k", 100, 2, "", history.Responded)
 		}, ruleCancelled},
 		{"a key is cancelled whose first attempt died, and whose second was released", func(s *story) {
 			s.work(s.claim(0, 10, 1, 1), 20, 1, "worker", history.Broken, "")
@@ -109,7 +109,7 @@ func TestRules(t *testing.T) {
 		}, ""},
 		{"the response of another namespace", func(s *story) {
 			s.claim(0, 10, 1, 1)
-			s.complete(20, 30, 1, "d").Answer.Owner = "tenant/k"
+			s.complete(20, 30, 1, "d").Response.Owner = "tenant/k"
 		}, ruleNamespaces},
 		{"the response that was sent for another key", func(s *story) {
 			s.claim(0, 10, 1, 1)
@@ -150,7 +150,7 @@ func TestRules(t *testing.T) {
 		}, ruleLocalReads},
 		{"a resource is there", func(s *story) {
 			s.create(0, 10, "d", false)
-			s.call(history.Resource, 20, 30, &history.Answer{Status: 200, Digest: "d"}).Resource = "r-d"
+			s.call(history.Resource, 20, 30, &history.Response{Status: 200, Digest: "d"}).Resource = "r-d"
 		}, ""},
 		{"a resource is gone", func(s *story) {
 			s.create(0, 10, "d", false)
@@ -189,7 +189,7 @@ func TestFindingIsShort(t *testing.T) {
 	s.complete(1500, 1510, 1, "d")
 	s.get(1520, 1530, record("claimed", 1, ""))
 	s.claim(9000, 9010, 2, 1)
-	v := Judge(t.Context(), &s.h, Options{MinCalls: 1})
+	v := History(t.Context(), &s.h, Options{MinCalls: 1})
 	i := slices.IndexFunc(v.Findings, func(f Finding) bool { return f.Rule == ruleLinearizable })
 	if i < 0 {
 		t.Fatalf("nothing was found: %+v", v)
@@ -226,11 +226,11 @@ func TestInconclusive(t *testing.T) {
 		{"all was seen", func(*history.History) {}, t.Context(), ""},
 		{"it is unfinished", func(h *history.History) { h.End = nil }, t.Context(), "unfinished"},
 		{"something failed", func(h *history.History) { h.End.Failures = []string{"n1 fell over"} }, t.Context(), "n1 fell over"},
-		{"too few calls", func(h *history.History) { h.Calls[0].Answer, h.Calls[0].End = nil, history.Never }, t.Context(), "fewer than 2"},
+		{"too few calls", func(h *history.History) { h.Calls[0].Response, h.Calls[0].End = nil, history.Never }, t.Context(), "fewer than 2"},
 		{"a fault without evidence", func(h *history.History) { h.Faults[0].Evidence = "" }, t.Context(), "nothing shows that the fault kill had an effect"},
 		{"a fault that was not made", func(h *history.History) { h.Faults = nil }, t.Context(), "nothing shows that the fault kill had an effect"},
 		{"the last call failed", func(h *history.History) {
-			h.Calls[1].Answer = &history.Answer{Status: 503, Problem: "unavailable"}
+			h.Calls[1].Response = &history.Response{Status: 503, Problem: "unavailable"}
 		}, t.Context(), "the last call to n1 failed"},
 		{"nothing was read back", func(h *history.History) { h.Calls[1].Final = false }, t.Context(), "nothing was read back from n1"},
 		{"states that cannot be compared", func(h *history.History) { h.Run.Nodes = []string{"n1", "n2"} }, t.Context(), "could not be compared"},
@@ -239,7 +239,7 @@ func TestInconclusive(t *testing.T) {
 		t.Run(test.name, func(t *testing.T) {
 			h := whole()
 			test.change(h)
-			v := Judge(test.ctx, h, Options{MinCalls: 2})
+			v := History(test.ctx, h, Options{MinCalls: 2})
 			want := Valid
 			if test.why != "" {
 				want = Inconclusive

@@ -8,10 +8,10 @@ import (
 
 // stateSet is the states that a key may be in. It leaves out each state that another one covers.
 //
-// Each call without an answer multiplies the states, and many of them differ only in their times.
+// Each call without a response multiplies the states, and many of them differ only in their times.
 // So they are grouped by all but their times, and a new state is compared only with its group.
 // Porcupine's own NondeterministicModel keeps all states and compares every pair. For a key with 15
-// calls, 6 of them without an answer, that is half a billion comparisons.
+// calls, 6 of them without a response, that is half a billion comparisons.
 type stateSet map[state][]state
 
 func setOf(s state) stateSet {

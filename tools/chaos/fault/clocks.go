@@ -85,7 +85,7 @@ func setClock(n *Node, offset time.Duration) error {
 // reportedSkew returns the skew that a node reports, in seconds, or 0 if it differs from want by
 // more than half of want.
 func reportedSkew(ctx context.Context, n *Node, want time.Duration) float64 {
-	ctx, cancel := context.WithTimeout(ctx, answerWithin/4)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout/4)
 	defer cancel()
 	seen, err := n.Metric(ctx, "onced_clock_skew_seconds")
 	if err != nil || math.Abs(seen-want.Seconds()) > math.Abs(want.Seconds())/2 {

@@ -42,7 +42,7 @@ type Options struct {
 	// Relays lets a node on loopback be partitioned from its peers: see package relay. It needs
 	// Loopback, and does not work with TLS.
 	Relays bool
-	// Names makes nodes know each other by names, which a name server of the cluster answers for. It
+	// Names makes nodes know each other by names, which a name server of the cluster resolves. It
 	// has no effect on loopback.
 	Names bool
 	// SyncTime is how long a sync takes during the faults with slow syncs. Default 350 ms.
@@ -88,8 +88,8 @@ const (
 	// readyWithin bounds a wait for the cluster, such as for a leader.
 	readyWithin = 60 * time.Second
 	pollEvery   = 20 * time.Millisecond
-	// answerWithin bounds one request to a node.
-	answerWithin = 2 * time.Second
+	// requestTimeout bounds one request to a node.
+	requestTimeout = 2 * time.Second
 
 	httpPort, raftPort, gatewayPort = 18001, 17001, 19001
 )
@@ -335,7 +335,7 @@ func (c *Cluster) awaitReady(ctx context.Context) error {
 }
 
 func (c *Cluster) ready(ctx context.Context, n *Node) bool {
-	ctx, cancel := context.WithTimeout(ctx, answerWithin)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	return n.Ready(ctx)
 }
@@ -367,12 +367,12 @@ func (l Leadership) String() string {
 	return fmt.Sprintf("%s in term %d", l.Leader.Name(), l.Term)
 }
 
-// Leadership asks all running nodes at once who leads. The answer with the highest term wins.
+// Leadership asks all running nodes at once who leads. The response with the highest term wins.
 func (c *Cluster) Leadership(ctx context.Context) Leadership { return c.leadershipOf(ctx, c.Nodes) }
 
 // leadershipOf asks only the given nodes.
 func (c *Cluster) leadershipOf(ctx context.Context, nodes []*Node) (l Leadership) {
-	ctx, cancel := context.WithTimeout(ctx, answerWithin)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	var mu sync.Mutex
 	var asking sync.WaitGroup

@@ -142,7 +142,7 @@ func (f *injection) restartAsDamaged(ctx context.Context, n *Node) error {
 
 // saysDamaged reports whether the node is unready because of its store.
 func (n *Node) saysDamaged(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, answerWithin)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	_, err := n.Call(ctx, http.MethodGet, "/readyz", "")
 	refusal, refused := errors.AsType[*node.Refusal](err)

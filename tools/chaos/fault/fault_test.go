@@ -48,7 +48,7 @@ func startLab(t *testing.T, tls bool) *lab {
 	for i, m := range c.Nodes {
 		loading.Go(func() {
 			for n := 0; load.Err() == nil; n++ {
-				ctx, cancel := context.WithTimeout(load, answerWithin)
+				ctx, cancel := context.WithTimeout(load, requestTimeout)
 				request := fmt.Sprintf(`{"idempotencyKey":"load-%d-%d","data":%d}`, i, n, n)
 				_, err := m.Call(ctx, http.MethodPost, "/create", request)
 				cancel()

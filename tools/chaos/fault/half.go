@@ -19,7 +19,7 @@ import (
 	"github.com/onced/onced/internal/tests/netns"
 )
 
-// The faults in this file leave a part half dead: it still answers, but does not do its work.
+// The faults in this file leave a part half dead: it still responds, but does not do its work.
 //
 // Each function gets the current leader, puts its fault in place, and returns (a strike, see
 // strike.go). It registers how to undo the fault with f.onHeal. With f.addEvidence it records what
@@ -146,11 +146,11 @@ func (f *injection) delaySyncs(n *Node) error {
 	return nil
 }
 
-// killWhileDNSFails kills the leader while the name server loses percent of its answers.
+// killWhileDNSFails kills the leader while the name server loses percent of its responses.
 func killWhileDNSFails(percent int64) func(context.Context, *injection, *Node) error {
 	return func(ctx context.Context, f *injection, leader *Node) error {
 		f.affects(leader)
-		f.loseAnswers(percent)
+		f.loseResponses(percent)
 		return f.kill(ctx, leader)
 	}
 }
@@ -174,7 +174,7 @@ func loadingNode(ctx context.Context, f *injection, leader *Node) error {
 	if _, err := f.cut(ctx, netns.OutOf(leader.Host, behind.Host)...); err != nil {
 		return err
 	}
-	bound, cancel := context.WithTimeout(ctx, answerWithin)
+	bound, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	// The claim may fail on a busy machine. The leader is killed anyway.
 	if _, err := leader.Call(bound, http.MethodPost, "/v1/keys/"+rand.Text()+"/claim", `{"fingerprint":"longer log","on_lapse":"retry"}`); err == nil {
@@ -250,12 +250,12 @@ func (c *Cluster) StoreKeys(ctx context.Context) error {
 // storeKey completes a new key with 32 KB that do not compress well.
 func (n *Node) storeKey(ctx context.Context) error {
 	path := "/v1/keys/" + rand.Text()
-	answer, err := n.Call(ctx, http.MethodPost, path+"/claim", `{"fingerprint":"stored","ttl":"1h","on_lapse":"retry"}`)
+	response, err := n.Call(ctx, http.MethodPost, path+"/claim", `{"fingerprint":"stored","ttl":"1h","on_lapse":"retry"}`)
 	if err != nil {
 		return err
 	}
 	var claim struct{ Fence json.RawMessage }
-	if err := json.Unmarshal(answer, &claim); err != nil {
+	if err := json.Unmarshal(response, &claim); err != nil {
 		return err
 	}
 	noise := make([]byte, 24<<10)
@@ -278,7 +278,7 @@ func (n *Node) tables() (files []string, size int64) {
 
 // loading reports whether the node says that it is loading its keys.
 func (n *Node) loading(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, answerWithin)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	_, err := n.Call(ctx, http.MethodGet, "/readyz", "")
 	return err != nil && strings.Contains(err.Error(), "loading its keys")

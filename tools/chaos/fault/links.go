@@ -187,7 +187,7 @@ func partitionKill(ctx context.Context, f *injection) error {
 	return f.awaitNewLeader(ctx, leader)
 }
 
-// removeCutOff removes a node from the cluster while it is cut off. Reconnected, it still
+// removeCutOff removes a node from the cluster while it is partitioned. Reconnected, it still
 // believes that it is in the cluster, and must not disturb the others.
 func removeCutOff(ctx context.Context, f *injection) error {
 	follower, _, err := f.randomFollower(ctx)
@@ -204,7 +204,7 @@ func removeCutOff(ctx context.Context, f *injection) error {
 	if err := f.callAny(ctx, http.MethodDelete, "/v1/cluster/nodes/"+old, "", f.others(follower)...); err != nil {
 		return err
 	}
-	f.addEvidence("%s was removed while cut off", old)
+	f.addEvidence("%s was removed while partitioned", old)
 	if err := wait(ctx, f.hold/2); err != nil {
 		return err
 	}

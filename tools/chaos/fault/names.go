@@ -18,7 +18,7 @@ import (
 )
 
 // nameServer is a DNS server for the hosts of a cluster, such as h1.onced.test. Faults make it lose
-// answers. Each host is a network namespace.
+// responses. Each host is a network namespace.
 //
 // Programs send their queries to the addresses in /etc/resolv.conf, which no host can reach: it has
 // no route out of the cluster's network. So each host gets these addresses on its own loopback
@@ -29,7 +29,7 @@ type nameServer struct {
 	serving sync.WaitGroup
 
 	losePercent atomic.Int64
-	lost        atomic.Int64 // how many answers the current fault has lost
+	lost        atomic.Int64 // how many responses the current fault has lost
 }
 
 func nameOf(h *netns.Host) string { return h.Name + ".onced.test" }
@@ -74,13 +74,13 @@ func (s *nameServer) serve(conn *net.UDPConn) {
 		}
 		if rand.Int64N(100) < s.losePercent.Load() {
 			s.lost.Add(1)
-		} else if answer, err := s.answer(buf[:n]); err == nil {
-			_, _ = conn.WriteToUDP(answer, from) // the resolver asks again
+		} else if respond, err := s.respond(buf[:n]); err == nil {
+			_, _ = conn.WriteToUDP(respond, from) // the resolver asks again
 		}
 	}
 }
 
-func (s *nameServer) answer(query []byte) ([]byte, error) {
+func (s *nameServer) respond(query []byte) ([]byte, error) {
 	var msg dnsmessage.Message
 	if err := msg.Unpack(query); err != nil || len(msg.Questions) != 1 {
 		return nil, errors.New("malformed query")
@@ -105,13 +105,13 @@ func (s *nameServer) close() error {
 	return errors.Join(errs...)
 }
 
-// loseAnswers makes the name server lose percent of its answers, until the fault ends.
-func (f *injection) loseAnswers(percent int64) {
+// loseResponses makes the name server lose percent of its responses, until the fault ends.
+func (f *injection) loseResponses(percent int64) {
 	f.names.lost.Store(0)
 	f.names.losePercent.Store(percent)
 	f.onHeal(func(context.Context) error {
 		f.names.losePercent.Store(0)
-		f.addEvidence("%d answers of the name server were lost", f.names.lost.Load())
+		f.addEvidence("%d responses of the name server were lost", f.names.lost.Load())
 		return nil
 	})
 }

@@ -14,7 +14,7 @@ type logRange struct{ from, to int64 }
 
 // Panic returns the node's log from its first panic on, or "" if it has not panicked.
 //
-// What it printed without power does not count. A real power cut stops the processor with the disk. Here
+// What it printed without power does not count. A real power cut stops the CPU with the disk. Here
 // the process outlives its disk by some milliseconds, and hashicorp/raft panics if it needs a log entry then.
 func (n *Node) Panic() (string, error) {
 	log, err := n.Said(0)

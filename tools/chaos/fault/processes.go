@@ -121,7 +121,7 @@ func transferLeader(ctx context.Context, f *injection) error {
 }
 
 // parkedRequest looks for stale reads. It pauses the leader and sends it a read, which waits in the
-// kernel. Another node grants a claim on that key. Then the old leader resumes, and its answer must
+// kernel. Another node grants a claim on that key. Then the old leader resumes, and its response must
 // include the claim.
 func parkedRequest(ctx context.Context, f *injection) error {
 	leader, err := f.awaitLeader(ctx)

@@ -70,7 +70,7 @@ func snapshotKill(ctx context.Context, f *injection) error {
 }
 
 // oldestEntry returns the index of the oldest log entry that any of the nodes still has, or 0 if
-// one of them does not answer.
+// one of them does not respond.
 func (f *injection) oldestEntry(ctx context.Context, nodes []*Node) (first float64) {
 	for i, n := range nodes {
 		index, err := n.Metric(ctx, "onced_log_first_index")

@@ -137,7 +137,7 @@ func (c *Cluster) AwaitCalm(ctx context.Context) error {
 
 // calm checks the conditions of AwaitCalm once, apart from readiness.
 func (c *Cluster) calm(ctx context.Context) bool {
-	ctx, cancel := context.WithTimeout(ctx, answerWithin)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	leader := c.Leadership(ctx).Leader
 	if leader == nil {

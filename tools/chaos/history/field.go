@@ -51,7 +51,7 @@ type Duplicate struct {
 }
 
 // ReadPage fills in a from the body of a successful call about the field.
-func (a *Answer) ReadPage(kind Kind, body []byte) (err error) {
+func (a *Response) ReadPage(kind Kind, body []byte) (err error) {
 	switch kind {
 	case Duplicates:
 		a.Page = new(DuplicatePage)

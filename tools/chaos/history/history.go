@@ -1,4 +1,4 @@
-// Package history records a run: every call of every client with its answer, the work
+// Package history records a run: every call of every client with its response, the work
 // done by workers and by the upstream (the service behind the gateways), the faults, the
 // leaders, the steps of the machine's clock, and the final state of each node. The verdict
 // on a run (package check) depends on this record alone.
@@ -18,7 +18,7 @@ import (
 // clock of the recording process.
 type Nano int64
 
-// Never is the End of a call without an answer.
+// Never is the End of a call without a response.
 const Never Nano = 1<<63 - 1
 
 // Span returns d as a Nano.
@@ -88,7 +88,7 @@ const (
 	Block = "block"
 )
 
-// Call is one call of a client and its answer. Fields that its kind does not have are zero.
+// Call is one call of a client and its response. Fields that its kind does not have are zero.
 type Call struct {
 	ID        uint64 `json:"id"` // unique, from 1, in any order
 	Client    int    `json:"client"`
@@ -121,28 +121,28 @@ type Call struct {
 	Erase    bool   `json:"erase,omitzero"`
 	// Purchase names what is bought, perhaps under several keys. A call is refused if it repeats an
 	// earlier purchase. To buy a second time, the client sends it again with Allow set to the refusal's
-	// Answer.Operation.
+	// Response.Operation.
 	Purchase string `json:"purchase,omitempty"`
 	Allow    string `json:"allow,omitempty"`
 	// Final marks a call of the read-back, which looks at the keys again after the load and all
 	// faults have ended.
 	Final bool `json:"final,omitzero"`
 	// Library marks a create through the Go library, with all its tries. Node is the one that responded.
-	// GaveUp is when the library returned an error, if the call has no answer.
+	// GaveUp is when the library returned an error, if the call has no response.
 	Library bool `json:"library,omitzero"`
 	GaveUp  Nano `json:"gave_up_ns,omitzero"`
 
 	Begin Nano `json:"begin_ns"`
-	// Without an answer End is Never and Answer is nil. The call may have taken effect,
+	// Without a response End is Never and Response is nil. The call may have taken effect,
 	// or may still do so.
-	End    Nano    `json:"end_ns"`
-	Answer *Answer `json:"answer,omitempty"`
-	// Failure says why there is no answer.
+	End      Nano      `json:"end_ns"`
+	Response *Response `json:"answer,omitempty"`
+	// Failure says why there is no response.
 	Failure string `json:"failure,omitempty"`
 }
 
-// Answer is what a client received.
-type Answer struct {
+// Response is what a client received.
+type Response struct {
 	Status  int    `json:"status"`
 	Problem string `json:"problem,omitempty"` // its type without "urn:onced:"
 	Fence   uint64 `json:"fence,omitzero"`
@@ -169,25 +169,25 @@ type Answer struct {
 // Of returns the key of the call, with its namespace.
 func (c *Call) Of() Key { return Key{c.Namespace, c.Key} }
 
-// Is reports whether the answer is a problem of this type, such as "in-progress".
-func (c *Call) Is(slug string) bool { return c.Answer != nil && c.Answer.Problem == slug }
+// Is reports whether the response is a problem of this type, such as "in-progress".
+func (c *Call) Is(slug string) bool { return c.Response != nil && c.Response.Problem == slug }
 
-// Ambiguous reports whether the outcome is unknown: there was no answer, or one that
+// Ambiguous reports whether the outcome is unknown: there was no response, or one that
 // leaves open whether the call took effect.
 func (c *Call) Ambiguous() bool {
-	if c.Answer == nil || c.Is("unavailable") || c.Is("internal") {
+	if c.Response == nil || c.Is("unavailable") || c.Is("internal") {
 		return true
 	}
-	// A 5xx without a problem type is definite only at the gateway: there it is the upstream's answer.
-	return c.Answer.Status >= 500 && c.Answer.Problem == "" && c.Kind != Gateway
+	// A 5xx without a problem type is definite only at the gateway: there it is the upstream's response.
+	return c.Response.Status >= 500 && c.Response.Problem == "" && c.Kind != Gateway
 }
 
-// OK reports whether the call was answered with success.
-func (c *Call) OK() bool { return c.Answer != nil && c.Answer.Status/100 == 2 }
+// OK reports whether the call succeeded.
+func (c *Call) OK() bool { return c.Response != nil && c.Response.Status/100 == 2 }
 
 // LibraryTook returns how long the caller of the library waited for its result or its error.
 func (c *Call) LibraryTook() Nano {
-	if c.Answer == nil {
+	if c.Response == nil {
 		return max(0, c.GaveUp-c.Begin)
 	}
 	return c.End - c.Begin
@@ -205,18 +205,18 @@ type Effect struct {
 	Fence     uint64 `json:"fence"`
 	Attempt   int    `json:"attempt"`
 	Begin     Nano   `json:"begin_ns"`
-	End       Nano   `json:"end_ns"` // just before the answer was sent, or Never
-	// Result is one of the results below. Digest identifies the response if it is Answered.
+	End       Nano   `json:"end_ns"` // just before the response was sent, or Never
+	// Result is one of the results below. Digest identifies the response if it is Responded.
 	Result string `json:"result"`
 	Digest string `json:"digest,omitempty"`
 }
 
 // Results of an effect. Declined: nothing was done, and the claim is released. Broken: there was no
-// complete answer.
+// complete response.
 const (
-	Answered = "answered"
-	Declined = "declined"
-	Broken   = "broken"
+	Responded = "answered"
+	Declined  = "declined"
+	Broken    = "broken"
 )
 
 // Of returns the key that the work was done for, with its namespace.
@@ -340,10 +340,10 @@ func (c *Call) Line() string {
 	if c.Library {
 		s += " library"
 	}
-	if c.Answer == nil {
-		return s + " → no answer"
+	if c.Response == nil {
+		return s + " → no response"
 	}
-	a := c.Answer
+	a := c.Response
 	s += " → " + strconv.Itoa(a.Status)
 	add("problem", a.Problem)
 	add("state", a.State)

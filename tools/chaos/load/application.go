@@ -60,12 +60,12 @@ func (s *script) playApplication(library *client.Client) {
 	if time.Duration(s.cfg.Clock()-c.Begin)+s.cfg.Timeout+nearExpiry < s.ttl {
 		s.callAt(s.cfg.Nodes[s.anyNode()], s.create(s.data, "a", ""))
 	}
-	s.callWithRetries(s.resource(c.Answer.Resource))
-	s.rememberResource(c.Answer.Resource, s.key)
+	s.callWithRetries(s.resource(c.Response.Resource))
+	s.rememberResource(c.Response.Resource, s.key)
 }
 
 // createThrough records a create with all its tries as one call. That call made the resource, even if its
-// last try got a replay, so the answer is never marked as replayed.
+// last try got a replay, so the response is never marked as replayed.
 func (s *script) createThrough(library *client.Client) *history.Call {
 	c := s.newCall(history.Create, Node{ID: "any node"})
 	c.ID, c.Library, c.Fingerprint, c.Begin = s.callsMade.Add(1), true, "a", s.cfg.Clock()
@@ -74,7 +74,7 @@ func (s *script) createThrough(library *client.Client) *history.Call {
 	refusal, _ := errors.AsType[*client.Error](err)
 	switch {
 	case err == nil:
-		c.Answer = &history.Answer{
+		c.Response = &history.Response{
 			Status: http.StatusCreated, Resource: result.ID, OtherData: string(result.Data) != s.data,
 			Digest: resourceDigest(http.Header{"Content-Type": {"application/json"}}, result.Body), Owner: ownerIn(result.Body),
 		}
@@ -84,12 +84,12 @@ func (s *script) createThrough(library *client.Client) *history.Call {
 			}
 		}
 	case refusal != nil && (refusal.Status == http.StatusConflict || refusal.Status == http.StatusUnprocessableEntity):
-		c.Answer = &history.Answer{Status: refusal.Status, Problem: string(refusal.Code()), Resource: refusal.ResourceID}
+		c.Response = &history.Response{Status: refusal.Status, Problem: string(refusal.Code()), Resource: refusal.ResourceID}
 	default: // whatever the last try got, an earlier one may have created the resource
 		c.GaveUp, c.End, c.Failure = c.End, history.Never, err.Error()
 	}
-	if c.Answer != nil {
-		s.callsAnswered.Add(1)
+	if c.Response != nil {
+		s.responses.Add(1)
 	}
 	s.cfg.History.Call(c)
 	return c

@@ -76,7 +76,7 @@ func TestAWrongResponseToTheLibraryMakesTheRunInvalid(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			v := check.Judge(t.Context(), h, check.Options{})
+			v := check.History(t.Context(), h, check.Options{})
 			found := slices.ContainsFunc(v.Findings, func(f check.Finding) bool { return f.Rule == tc.wantRule })
 			if wrong := tc.wantRule != ""; found != wrong || (v.Outcome == check.Invalid) != wrong {
 				t.Errorf("the verdict is %s, with the findings %+v", v.Outcome, v.Findings)

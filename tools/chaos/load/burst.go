@@ -51,8 +51,8 @@ func (l *Load) Burst(ctx context.Context, n int) {
 		s := scripts[i]
 		concurrently(clientsPerKey, func(int) { s.callAt(node, slowly(calls[i])) })
 		if c := s.callWithRetries(calls[i]); c.Kind == history.Create && c.OK() {
-			s.callWithRetries(s.resource(c.Answer.Resource))
-			s.callWithRetries(s.deleteResource(c.Answer.Resource))
+			s.callWithRetries(s.resource(c.Response.Resource))
+			s.callWithRetries(s.deleteResource(c.Response.Resource))
 		}
 		l.rememberScript(s)
 	})
@@ -69,15 +69,15 @@ func (s *script) prepareLargeCreate() callBuilder {
 func (s *script) prepareLargeClaim() callBuilder {
 	s.kind, s.policy, s.lease, s.pad = history.Claim, history.Block, 3*time.Second, filler(largeBody, s.chance.uint64())
 	claim := s.claim("a", "", 0)
-	if c := s.callWithRetries(claim); c.Answer != nil && c.Answer.Status == http.StatusCreated {
-		s.recordWork(c, history.Answered)
+	if c := s.callWithRetries(claim); c.Response != nil && c.Response.Status == http.StatusCreated {
+		s.recordWork(c, history.Responded)
 		response := s.response(s.chance.uint64())
-		s.callWithRetries(s.write(history.Complete, c.Answer.Fence, &response))
+		s.callWithRetries(s.write(history.Complete, c.Response.Fence, &response))
 	}
 	return claim
 }
 
-// prepareLargePost sends a request that the service answers with a large body, and returns that request.
+// prepareLargePost sends a request that the service responds to with a large body, and returns that request.
 func (s *script) prepareLargePost() callBuilder {
 	s.kind, s.policy, s.tenant, s.ttl, s.lease = history.Gateway, history.Retry, "tenant-0", retryTTL, retryLease
 	post := s.post("a", moodLarge)

@@ -38,10 +38,10 @@ func (s *script) playCreate() {
 			first = c
 		}
 	})
-	if first.Answer != nil && first.Answer.Status == http.StatusCreated {
-		s.rememberResource(first.Answer.Resource, s.key)
+	if first.Response != nil && first.Response.Status == http.StatusCreated {
+		s.rememberResource(first.Response.Resource, s.key)
 		if s.chance.withPercent(30) {
-			s.playDelete(first.Answer.Resource, email)
+			s.playDelete(first.Response.Resource, email)
 		}
 	}
 	for range 1 + s.chance.below(3) {

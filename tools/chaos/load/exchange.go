@@ -24,19 +24,19 @@ import (
 	"github.com/onced/onced/tools/chaos/history"
 )
 
-// This file sends one call over HTTP, and reduces its response to a history.Answer. Of a recorded
+// This file sends one call over HTTP, and reduces its response to a history.Response. Of a recorded
 // response the history keeps only a hash (Digest), and the key that its body names (ownerIn).
 
 const (
 	// These headers are for Upstream, the simulated service behind the gateway. It records the call's
-	// id from callHeader. moodHeader tells it how to misbehave, such as by answering 500.
+	// id from callHeader. moodHeader tells it how to misbehave, such as by responding with 500.
 	callHeader = "X-Call"
 	moodHeader = "X-Mood"
 
 	// duplicateResource is the one problem that is recorded and replayed.
 	duplicateResource = "duplicate-resource"
 
-	maxAnswer = 4 << 20
+	maxResponse = 4 << 20
 )
 
 // request is what is sent for a call.
@@ -47,8 +47,8 @@ type request struct {
 	slow        bool // the client stalls before the last byte of a large body, and before it reads the response
 }
 
-// exchange sends r once, and records c in the history with its answer, or with the failure if there
-// is none. ctx ends with the load, but exchange still waits for the answer.
+// exchange sends r once, and records c in the history with its response, or with the failure if there
+// is none. ctx ends with the load, but exchange still waits for the response.
 func (l *Load) exchange(ctx context.Context, c *history.Call, r request) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.cfg.Timeout+time.Duration(c.Wait))
 	defer cancel()
@@ -56,10 +56,10 @@ func (l *Load) exchange(ctx context.Context, c *history.Call, r request) {
 	var sent atomic.Bool // without a connection, nothing can have been sent
 	ctx = httptrace.WithClientTrace(ctx, &httptrace.ClientTrace{GotConn: func(httptrace.GotConnInfo) { sent.Store(true) }})
 	c.Begin = l.cfg.Clock()
-	answer, err := l.send(ctx, c, r)
+	response, err := l.send(ctx, c, r)
 	if err == nil {
-		c.End, c.Answer = l.cfg.Clock(), answer
-		l.callsAnswered.Add(1)
+		c.End, c.Response = l.cfg.Clock(), response
+		l.responses.Add(1)
 	} else {
 		c.End, c.Failure = history.Never, err.Error()
 		if !sent.Load() {
@@ -69,7 +69,7 @@ func (l *Load) exchange(ctx context.Context, c *history.Call, r request) {
 	l.cfg.History.Call(c)
 }
 
-func (l *Load) send(ctx context.Context, c *history.Call, r request) (*history.Answer, error) {
+func (l *Load) send(ctx context.Context, c *history.Call, r request) (*history.Response, error) {
 	// With a plain reader net/http cannot rewind the body, and so never sends the request
 	// again by itself.
 	var sent io.Reader = struct{ io.Reader }{bytes.NewReader(r.body)}
@@ -103,19 +103,19 @@ func (l *Load) send(ctx context.Context, c *history.Call, r request) (*history.A
 	if r.slow {
 		time.Sleep(stallFor)
 	}
-	body, err := io.ReadAll(io.LimitReader(res.Body, maxAnswer+1))
+	body, err := io.ReadAll(io.LimitReader(res.Body, maxResponse+1))
 	if err != nil {
-		return nil, fmt.Errorf("read answer: %w", err)
+		return nil, fmt.Errorf("read response: %w", err)
 	}
-	if len(body) > maxAnswer {
-		return nil, errors.New("read answer: it is too long")
+	if len(body) > maxResponse {
+		return nil, errors.New("read response: it is too long")
 	}
-	return answerOf(c.Kind, res.StatusCode, res.Header, body)
+	return responseOf(c.Kind, res.StatusCode, res.Header, body)
 }
 
-// answerOf reads an answer. One that cannot be read counts as no answer.
-func answerOf(kind history.Kind, status int, header http.Header, body []byte) (*history.Answer, error) {
-	a := &history.Answer{Status: status, Replayed: header.Get(protocol.ReplayedHeader) == "true"}
+// responseOf reads a response. One that cannot be read counts as no response.
+func responseOf(kind history.Kind, status int, header http.Header, body []byte) (*history.Response, error) {
+	a := &history.Response{Status: status, Replayed: header.Get(protocol.ReplayedHeader) == "true"}
 	if slug, resource := problemIn(header, body); slug != "" {
 		a.Problem, a.Resource = slug, resource
 		if slug != duplicateResource {
@@ -150,7 +150,7 @@ func answerOf(kind history.Kind, status int, header http.Header, body []byte) (*
 	return a, readRecord(a, body)
 }
 
-// resourceDigest turns the answer to GET /resources/ID into the digest of the 201 that created the
+// resourceDigest turns the response to GET /resources/ID into the digest of the 201 that created the
 // resource, so that the two can be compared. The body is the same, and Location follows from the id.
 func resourceDigest(header http.Header, body []byte) string {
 	id, _, ok := protocol.CutResource(body)
@@ -163,14 +163,14 @@ func resourceDigest(header http.Header, body []byte) string {
 
 // record is a record, or a granted claim, as the Key API returns it.
 type record struct {
-	State    string          `json:"state"`
-	Fence    uint64          `json:"fence"`
-	Attempt  int             `json:"attempt"`
-	Repeated bool            `json:"repeated"`
-	Response *recordedAnswer `json:"response"`
+	State    string            `json:"state"`
+	Fence    uint64            `json:"fence"`
+	Attempt  int               `json:"attempt"`
+	Repeated bool              `json:"repeated"`
+	Response *recordedResponse `json:"response"`
 }
 
-type recordedAnswer struct {
+type recordedResponse struct {
 	Status     int                 `json:"status"`
 	Headers    map[string][]string `json:"headers"`
 	Body       *string             `json:"body,omitempty"`
@@ -178,7 +178,7 @@ type recordedAnswer struct {
 }
 
 // readRecord fills in a from a record of the Key API.
-func readRecord(a *history.Answer, body []byte) error {
+func readRecord(a *history.Response, body []byte) error {
 	var r record
 	if err := json.Unmarshal(body, &r); err != nil {
 		return fmt.Errorf("read record: %w", err)
@@ -211,7 +211,7 @@ func readRecord(a *history.Answer, body []byte) error {
 }
 
 // problemIn returns the type of a problem from onced, such as "in-progress", and the resource that
-// it names. For other answers both are empty.
+// it names. For other responses both are empty.
 func problemIn(header http.Header, body []byte) (slug, resource string) {
 	if !strings.HasPrefix(header.Get("Content-Type"), "application/problem+json") {
 		return "", ""
@@ -228,7 +228,7 @@ func problemIn(header http.Header, body []byte) (slug, resource string) {
 }
 
 // ownerIn returns the "namespace/key" for which a response was made. The load writes it into every
-// body, so that an answer for another key is noticed. A created resource has it inside "data", and
+// body, so that a response for another key is noticed. A created resource has it inside "data", and
 // other responses at the top. So one of the two fields is empty.
 func ownerIn(body []byte) string {
 	var b struct {

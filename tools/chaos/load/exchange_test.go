@@ -11,7 +11,7 @@ import (
 
 const problemType = "application/problem+json"
 
-func TestReadsAnswers(t *testing.T) {
+func TestReadsResponses(t *testing.T) {
 	recorded := http.Header{"Content-Type": {"application/json"}, "Idempotency-Ttl": {"9"}}
 	digest := Digest(201, http.Header{"Content-Type": {"application/json"}}, []byte(`{"owner":"t/k"}`))
 	record := `{"state":"completed","fence":7,"attempt":2,"response":{"status":201,"headers":{"Content-Type":["application/json"]},`
@@ -21,26 +21,26 @@ func TestReadsAnswers(t *testing.T) {
 		status int
 		header http.Header
 		body   string
-		want   history.Answer
+		want   history.Response
 	}{
 		{"a grant", history.Claim, 201, nil, `{"state":"claimed","fence":3,"attempt":2,"lease_expires_at":"x","repeated":true}`,
-			history.Answer{Status: 201, State: "claimed", Fence: 3, Attempt: 2, Repeated: true}},
+			history.Response{Status: 201, State: "claimed", Fence: 3, Attempt: 2, Repeated: true}},
 		{"a record", history.Get, 200, nil, record + `"body":"{\"owner\":\"t/k\"}"}}`,
-			history.Answer{Status: 200, State: "completed", Fence: 7, Attempt: 2, Digest: digest, Owner: "t/k"}},
+			history.Response{Status: 200, State: "completed", Fence: 7, Attempt: 2, Digest: digest, Owner: "t/k"}},
 		{"a record in base64", history.Get, 200, nil, record + `"body_base64":"eyJvd25lciI6InQvayJ9"}}`,
-			history.Answer{Status: 200, State: "completed", Fence: 7, Attempt: 2, Digest: digest, Owner: "t/k"}},
-		{"a gateway's first answer", history.Gateway, 201, recorded, `{"owner":"t/k"}`,
-			history.Answer{Status: 201, Digest: digest, Owner: "t/k"}},
-		{"an answer that was not recorded", history.Gateway, 503, http.Header{"Retry-After": {"1"}}, `{"owner":"t/k"}`,
-			history.Answer{Status: 503}},
+			history.Response{Status: 200, State: "completed", Fence: 7, Attempt: 2, Digest: digest, Owner: "t/k"}},
+		{"a gateway's first response", history.Gateway, 201, recorded, `{"owner":"t/k"}`,
+			history.Response{Status: 201, Digest: digest, Owner: "t/k"}},
+		{"a response that was not recorded", history.Gateway, 503, http.Header{"Retry-After": {"1"}}, `{"owner":"t/k"}`,
+			history.Response{Status: 503}},
 		{"a problem", history.Claim, 409, http.Header{"Content-Type": {problemType}}, `{"type":"urn:onced:in-progress"}`,
-			history.Answer{Status: 409, Problem: "in-progress"}},
+			history.Response{Status: 409, Problem: "in-progress"}},
 		{"a problem of someone else", history.Claim, 502, http.Header{"Content-Type": {"text/html"}}, `urn:onced:in-progress`,
-			history.Answer{Status: 502}},
-		{"nothing", history.Release, 204, nil, "", history.Answer{Status: 204}},
+			history.Response{Status: 502}},
+		{"nothing", history.Release, 204, nil, "", history.Response{Status: 204}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			a, err := answerOf(test.kind, test.status, test.header, []byte(test.body))
+			a, err := responseOf(test.kind, test.status, test.header, []byte(test.body))
 			if err != nil || *a != test.want {
 				t.Errorf("it reads as %+v, %v; want %+v", a, err, test.want)
 			}
@@ -48,10 +48,10 @@ func TestReadsAnswers(t *testing.T) {
 	}
 }
 
-// The recorded answer to a create can be a problem. It then has a digest.
+// The recorded response to a create can be a problem. It then has a digest.
 func TestReadsRecordedProblem(t *testing.T) {
 	header := http.Header{"Content-Type": {problemType}, "Idempotency-Ttl": {"9"}, "Idempotent-Replayed": {"true"}}
-	a, err := answerOf(history.Create, 409, header, []byte(`{"type":"urn:onced:duplicate-resource","resource_id":"r"}`))
+	a, err := responseOf(history.Create, 409, header, []byte(`{"type":"urn:onced:duplicate-resource","resource_id":"r"}`))
 	if err != nil || a.Digest == "" || !a.Replayed || a.Problem != duplicateResource || a.Resource != "r" {
 		t.Errorf("it reads as %+v, %v", a, err)
 	}
@@ -74,13 +74,13 @@ func TestDigest(t *testing.T) {
 	}
 }
 
-// answerOf reads or refuses whatever a broken service answers.
-func FuzzAnswer(f *testing.F) {
+// responseOf reads or refuses whatever a broken service sends.
+func FuzzResponse(f *testing.F) {
 	f.Add("claim", 200, problemType, `{"type":"urn:onced:in-progress"}`)
 	f.Add("get", 200, "application/json", `{"state":"completed","response":{"status":200,"body_base64":"!"}}`)
 	f.Add("resource", 200, "application/json", `{"id":7}`)
 	f.Fuzz(func(t *testing.T, kind string, status int, mediaType, body string) {
-		a, err := answerOf(history.Kind(kind), status, http.Header{"Content-Type": {mediaType}, "Idempotency-Ttl": {"1"}}, []byte(body))
+		a, err := responseOf(history.Kind(kind), status, http.Header{"Content-Type": {mediaType}, "Idempotency-Ttl": {"1"}}, []byte(body))
 		if err == nil && a.Status != status {
 			t.Errorf("status %d reads as %d", status, a.Status)
 		}

@@ -50,7 +50,7 @@ func (s *script) playExpiry(stop <-chan struct{}) {
 	if !first.OK() {
 		return
 	}
-	s.rememberResource(first.Answer.Resource, s.key)
+	s.rememberResource(first.Response.Resource, s.key)
 	since := func(at history.Nano) time.Duration { return time.Duration(s.cfg.Clock() - at) }
 	for _, left := range []time.Duration{3 * nearExpiry, nearExpiry} {
 		s.sleep(s.ttl - left - since(first.Begin))
@@ -64,6 +64,6 @@ func (s *script) playExpiry(stop <-chan struct{}) {
 	case <-s.ctx.Done():
 	}
 	s.callWithRetries(create)
-	s.callWithRetries(s.resource(first.Answer.Resource))
+	s.callWithRetries(s.resource(first.Response.Resource))
 	s.rememberScript(s)
 }

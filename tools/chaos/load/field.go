@@ -66,7 +66,7 @@ func (s *script) buildField(isFinal bool) {
 		if !s.callWithRetries(add).OK() { // a removal is still at work
 			continue
 		}
-		if c := s.callWithRetries(list); c.OK() && c.Answer.Page.Complete {
+		if c := s.callWithRetries(list); c.OK() && c.Response.Page.Complete {
 			return
 		}
 	}
@@ -122,7 +122,7 @@ func (s *script) keepBooking() {
 			}
 			b := s.newResourceScript(s.ctx, s.client)
 			if c := b.callWithRetries(b.book(wanted...)); c.OK() {
-				booked = append(booked, booking{b, c.Answer.Resource})
+				booked = append(booked, booking{b, c.Response.Resource})
 			}
 		}
 	}

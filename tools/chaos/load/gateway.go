@@ -12,7 +12,7 @@ import (
 // several clients do with one key. Its fields kind, policy, tenant, ttl and lease describe the request.
 
 // playGateway sends requests of one to three tenants through the gateways, all under the same key.
-// As each tenant has its own namespace, none may get the answer of another. The policy says whether
+// As each tenant has its own namespace, none may get the response of another. The policy says whether
 // a request with an unknown outcome may run again. It selects the route (upstream.go).
 func (s *script) playGateway() {
 	policy := []string{history.Retry, history.Block}[s.chance.below(2)]
@@ -42,7 +42,7 @@ func (s *script) playTenant() {
 		mood = moodFails
 	}
 	// Up to three clients send the request at the same time. Each repeats it at the next nodes
-	// until it has an answer.
+	// until it has a response.
 	concurrently(1+s.chance.below(3), func(i int) {
 		if i == 2 && s.chance.withPercent(40) {
 			s.callWithRetries(s.post("b", "")) // the same key with another body: one of the two is refused

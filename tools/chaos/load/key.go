@@ -71,11 +71,11 @@ func (s *script) work(name string) {
 		wait = time.Duration(1+s.chance.below(2)) * time.Second
 	}
 	c := s.callWithRetries(s.claim("a", attempt, wait))
-	if c.Answer == nil || c.Answer.Status != http.StatusCreated {
+	if c.Response == nil || c.Response.Status != http.StatusCreated {
 		return
 	}
-	fence := c.Answer.Fence
-	s.recordWork(c, history.Answered)
+	fence := c.Response.Fence
+	s.recordWork(c, history.Responded)
 	switch roll := s.chance.below(100); {
 	case roll < 45: // the work is quick
 		s.pause()
@@ -105,7 +105,7 @@ func (s *script) recordWork(c *history.Call, result string) {
 	now := s.cfg.Clock()
 	s.cfg.History.Effect(&history.Effect{
 		Call: c.ID, Where: "worker", Namespace: c.Namespace, Key: c.Key, Policy: c.Policy,
-		Fence: c.Answer.Fence, Attempt: c.Answer.Attempt, Begin: now, End: now, Result: result,
+		Fence: c.Response.Fence, Attempt: c.Response.Attempt, Begin: now, End: now, Result: result,
 	})
 }
 
@@ -128,7 +128,7 @@ func (s *script) complete(fence uint64) {
 
 // write returns a renew, complete, release or fail: the calls that need the fence of a claim.
 // response is nil except for complete.
-func (s *script) write(kind history.Kind, fence uint64, response *recordedAnswer) callBuilder {
+func (s *script) write(kind history.Kind, fence uint64, response *recordedResponse) callBuilder {
 	return func(node Node) (*history.Call, request) {
 		c := s.newCall(kind, node)
 		c.Fence = fence

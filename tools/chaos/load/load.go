@@ -1,5 +1,5 @@
 // Package load runs the clients of a chaos run. Over real sockets and at all nodes, they use
-// onced correctly and incorrectly, and record every call and its answer. Each worker plays one
+// onced correctly and incorrectly, and record every call and its response. Each worker plays one
 // script after the other: a short story of some clients and one key. A seed decides which kinds of
 // script a worker plays. The details also depend on timing.
 package load
@@ -41,7 +41,7 @@ type Config struct {
 	Scripts int
 	// Pause is the mean time between two calls of a client. Default 40 ms.
 	Pause time.Duration
-	// Timeout is how long a client waits for an answer. Default 3 s.
+	// Timeout is how long a client waits for a response. Default 3 s.
 	Timeout time.Duration
 	// TTL is the retention that the nodes were started with.
 	TTL time.Duration
@@ -64,11 +64,11 @@ func (c Config) withDefaults() Config {
 
 // Load is the load of one run.
 type Load struct {
-	cfg           Config
-	http          *http.Client
-	callsMade     atomic.Uint64 // also the id of the last call
-	keysUsed      atomic.Uint64
-	callsAnswered atomic.Uint64
+	cfg       Config
+	http      *http.Client
+	callsMade atomic.Uint64 // also the id of the last call
+	keysUsed  atomic.Uint64
+	responses atomic.Uint64
 
 	mu               sync.Mutex // guards the fields below
 	sampledScripts   []*script  // a sample of the finished scripts, whose keys are read at the end
@@ -95,10 +95,10 @@ func New(cfg Config) *Load {
 	}
 }
 
-// Calls returns how many calls were made so far, and how many were answered.
-func (l *Load) Calls() (made, answered uint64) { return l.callsMade.Load(), l.callsAnswered.Load() }
+// Calls returns how many calls were made so far, and how many got a response.
+func (l *Load) Calls() (made, responses uint64) { return l.callsMade.Load(), l.responses.Load() }
 
-// Run works until ctx ends. It returns when every client has its last answer or has timed
+// Run works until ctx ends. It returns when every client has its last response or has timed
 // out.
 func (l *Load) Run(ctx context.Context) {
 	var field sync.WaitGroup

@@ -71,7 +71,7 @@ func (l *Load) createAt(ctx context.Context, node Node) *history.Call {
 	s := l.newResourceScript(ctx, l.cfg.Scripts)
 	c := s.callAt(node, s.create(s.data, "a", ""))
 	if c.OK() {
-		l.rememberResource(c.Answer.Resource, s.key)
+		l.rememberResource(c.Response.Resource, s.key)
 		l.rememberScript(s)
 	}
 	return c

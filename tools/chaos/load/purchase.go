@@ -25,11 +25,11 @@ func (s *script) playPurchase() {
 			}
 			c := tab.callWithRetries(tab.buy(purchase, allow))
 			switch {
-			case c.Answer == nil: // no answer
-			case c.Answer.Status == http.StatusCreated:
+			case c.Response == nil: // no response
+			case c.Response.Status == http.StatusCreated:
 				tab.charge(c)
 			case s.chance.withPercent(30): // a refusal names the earlier purchase
-				allow = c.Answer.Operation
+				allow = c.Response.Operation
 			}
 			tab.pause()
 		}
@@ -45,17 +45,17 @@ func (s *script) playCheckout() {
 	for range 1 + s.chance.below(3) {
 		c := s.callWithRetries(s.claim("a", "", time.Second)) // fingerprint "a", no attempt id, wait 1 s
 		switch {
-		case c.Answer == nil || c.Answer.Status != http.StatusCreated: // not granted
+		case c.Response == nil || c.Response.Status != http.StatusCreated: // not granted
 		case s.chance.withPercent(50):
 			s.recordWork(c, history.Broken) // the worker dies
 		default:
 			s.recordWork(c, history.Declined)
-			s.callWithRetries(s.write(history.Release, c.Answer.Fence, nil))
+			s.callWithRetries(s.write(history.Release, c.Response.Fence, nil))
 		}
 	}
 	s.callWithRetries(s.cancel(""))
 	if s.chance.withPercent(50) { // a queued request comes late
-		if c := s.callWithRetries(s.claim("a", "", 0)); c.Answer != nil && c.Answer.Status == http.StatusCreated {
+		if c := s.callWithRetries(s.claim("a", "", 0)); c.Response != nil && c.Response.Status == http.StatusCreated {
 			s.charge(c)
 		}
 	}
@@ -81,7 +81,7 @@ func (s *script) buy(purchase, allow string) callBuilder {
 // charge plays the worker that was granted the claim c. It charges the card, and records that. Or
 // the card is declined: then it releases the claim, or records the refusal.
 func (s *script) charge(c *history.Call) {
-	fence := c.Answer.Fence
+	fence := c.Response.Fence
 	if s.chance.withPercent(30) {
 		s.recordWork(c, history.Declined)
 		declined := s.response(s.chance.uint64())
@@ -93,7 +93,7 @@ func (s *script) charge(c *history.Call) {
 		}
 		return
 	}
-	s.recordWork(c, history.Answered)
+	s.recordWork(c, history.Responded)
 	s.sleep(s.chance.around(s.lease)) // so the lease sometimes expires first
 	if s.chance.withPercent(70) {     // otherwise the worker has died
 		charged := s.response(s.chance.uint64())

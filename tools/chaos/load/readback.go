@@ -56,7 +56,7 @@ func (s *script) readBack(turn int) {
 	if s.kind == history.Create && c.Is("key-unknown") {
 		s.callAt(s.cfg.Nodes[(turn+1)%len(s.cfg.Nodes)], final(s.get(history.Get)))
 	}
-	if c.Answer == nil || c.Answer.State != "completed" {
+	if c.Response == nil || c.Response.State != "completed" {
 		return
 	}
 	const original, noEmail, noAttemptID, noWait, noMood = "a", "", "", 0, ""

@@ -20,7 +20,7 @@ const apiNamespace = "default"
 const maxTries = 4
 
 // script is what several clients do with one key, each in its own goroutine. Each call and its
-// answer go into the history, which is checked after the run.
+// response go into the history, which is checked after the run.
 //
 // This file has the steps that all kinds of keys share: make a call, repeat it at other nodes, read
 // the record, and resolve or forget it as an operator does.
@@ -65,7 +65,7 @@ func concurrently(n int, do func(i int)) {
 
 func (s *script) anyNode() int { return s.chance.below(len(s.cfg.Nodes)) }
 
-// shouldRetry reports whether a client tries again at another node after this answer.
+// shouldRetry reports whether a client tries again at another node after this response.
 func shouldRetry(c *history.Call) bool {
 	return c.Ambiguous() || c.Is("overloaded") || c.Is("upstream-unreachable")
 }
@@ -102,7 +102,7 @@ func (s *script) namespace() string {
 	return apiNamespace
 }
 
-// owner returns "namespace/key". Each response contains it, so that an answer for another key is seen.
+// owner returns "namespace/key". Each response contains it, so that a response for another key is seen.
 func (s *script) owner() string { return history.Key{Namespace: s.namespace(), Key: s.key}.String() }
 
 // keyURL returns the URL of a call to the Key API. For a key of the gateway it names the
@@ -162,7 +162,7 @@ func (s *script) resolveOrForget() {
 		return
 	}
 	const withResponse, withRetry = false, true
-	fence, unknown := seen.Answer.Fence, seen.Answer.State == "unknown"
+	fence, unknown := seen.Response.Fence, seen.Response.State == "unknown"
 	roll := s.chance.below(10)
 	switch {
 	case unknown && roll < 4:
@@ -206,18 +206,18 @@ func (s *script) forget(fence uint64, force bool) callBuilder {
 }
 
 // response returns response n of this script. Each number gives another one.
-func (s *script) response(n uint64) recordedAnswer {
+func (s *script) response(n uint64) recordedResponse {
 	pad := s.pad
 	if pad == "" && n%5 == 0 { // long enough to be compressed
 		pad = strings.Repeat("onced ", 400)
 	}
 	body := string(encode(map[string]any{"owner": s.owner(), "n": n, "pad": pad}))
-	return recordedAnswer{
+	return recordedResponse{
 		Status: 200 + int(n%3), Body: &body,
 		Headers: map[string][]string{"Content-Type": {"application/json"}, "Etag": {fmt.Sprintf("%q", fmt.Sprint(n))}},
 	}
 }
 
-func (r recordedAnswer) digest() string {
+func (r recordedResponse) digest() string {
 	return Digest(r.Status, r.Headers, []byte(*r.Body))
 }

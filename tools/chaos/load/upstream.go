@@ -63,12 +63,12 @@ func tenantOf(r *http.Request) string {
 	return authorization[strings.LastIndexByte(authorization, ' ')+1:]
 }
 
-// A mood says how the upstream misbehaves. The client names it in moodHeader. Without one, the answer is 201.
+// A mood says how the upstream misbehaves. The client names it in moodHeader. Without one, the response is 201.
 const (
 	moodSlow     = "slow"     // takes longer than the lease of /retry, which must be renewed
-	moodBroken   = "broken"   // breaks off in the middle of the answer
+	moodBroken   = "broken"   // breaks off in the middle of the response
 	moodDeclines = "declines" // 503 with Retry-After: nothing was done
-	moodLarge    = "large"    // answers with largeResponse bytes
+	moodLarge    = "large"    // responds with largeResponse bytes
 	moodFails    = "fails"    // 500, which is recorded unless the route retries
 )
 
@@ -105,7 +105,7 @@ func (u *Upstream) Close() {
 	u.served.Wait()
 }
 
-// ServeHTTP records the request as an effect, and answers in the mood that the request
+// ServeHTTP records the request as an effect, and responds in the mood that the request
 // names.
 func (u *Upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	begin := u.clock()
@@ -113,7 +113,7 @@ func (u *Upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	count := int(u.requests.Add(1))
 	effect := &history.Effect{
 		Where: "upstream", Namespace: gatewayNamespace(tenantOf(r)), Key: unquoted(r.Header.Get("Idempotency-Key")),
-		Policy: strings.Split(r.URL.Path, "/")[1], Begin: begin, Result: history.Answered,
+		Policy: strings.Split(r.URL.Path, "/")[1], Begin: begin, Result: history.Responded,
 	}
 	effect.Call, _ = strconv.ParseUint(r.Header.Get(callHeader), 10, 64)
 	effect.Fence, _ = strconv.ParseUint(r.Header.Get("Onced-Fence"), 10, 64)
@@ -143,13 +143,13 @@ func (u *Upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 	w.Header().Set("Content-Type", "application/json")
 	w.Header().Set("ETag", fmt.Sprintf("%q", strconv.Itoa(count)))
-	// owner names the namespace and key that this answer was made for.
+	// owner names the namespace and key that this response was made for.
 	members := map[string]any{"owner": effect.Of().String(), "fence": effect.Fence, "count": count}
 	if mood == moodLarge {
 		members["pad"] = filler(largeResponse, effect.Fence)
 	}
 	body, _ := json.Marshal(members)
-	if effect.Result == history.Answered {
+	if effect.Result == history.Responded {
 		effect.Digest = Digest(status, w.Header(), body)
 	}
 	effect.End = u.clock()

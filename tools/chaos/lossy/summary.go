@@ -45,7 +45,7 @@ func (s Summary) Wrong() (n int) {
 	return n
 }
 
-// Summary judges the keys that are still open. interrupted says that the client did not end by itself.
+// Summary checks the keys that are still open. interrupted says that the client did not end by itself.
 func (t *Tally) Summary(interrupted bool) Summary {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -244,7 +244,7 @@ func (t *Tally) close(k *OpenKey, reaction Reaction) {
 	}
 }
 
-// claimed counts a claim, which the tally does not judge.
+// claimed counts a claim, which the tally does not check.
 func (t *Tally) claimed() {
 	t.mu.Lock()
 	defer t.mu.Unlock()

@@ -36,7 +36,7 @@ func NewFailover(profile string) *Failover {
 // Fault is the result for one kind of fault. Each try counts with the client that fared worst.
 type Fault struct {
 	Kind string `json:"kind"`
-	// Wait summarizes the longest wait for an answer in each try.
+	// Wait summarizes the longest wait for a response in each try.
 	Wait Figure `json:"longest_wait"`
 	// Gap summarizes the longest time without a success in each try.
 	Gap      Figure   `json:"time_without_success"`
@@ -192,7 +192,7 @@ func (f *Failover) Print(to io.Writer) error {
 
 // PrintFaults writes a table of faults. heading is the title of the column of kinds.
 func PrintFaults(to io.Writer, heading string, faults []Fault) error {
-	fmt.Fprint(to, "Of each try: the longest wait for an answer, and the longest gap between two successes.\n\n")
+	fmt.Fprint(to, "Of each try: the longest wait for a response, and the longest gap between two successes.\n\n")
 	var rows [][]string
 	for _, f := range faults {
 		elections := ""

@@ -1,6 +1,6 @@
 // Package measure measures how a cluster behaves under a fault: how long clients have no
 // success and which failures they see, and what a power cut destroys.
-// It does not judge whether answers are correct.
+// It does not check whether responses are correct.
 package measure
 
 import (
@@ -48,7 +48,7 @@ func Summarize(times []time.Duration) Figure {
 // call is one call of a client. Times count from the start of the load.
 type call struct {
 	client    int
-	due, done time.Duration // when it should have been sent, and when it was answered or failed
+	due, done time.Duration // when it should have been sent, and when its response came or it failed
 	failure   string        // empty for a success
 }
 

@@ -92,7 +92,7 @@ func TestFailuresAreCountedByWhatWasWrong(t *testing.T) {
 	if got := (Failures{}).String(); got != "0" {
 		t.Errorf("none reads %q", got)
 	}
-	f.add(Failures{"status 503": 1, "no answer in time": 1})
+	f.add(Failures{"status 503": 1, "no response in time": 1})
 	if f.Total() != 5 || f["status 503"] != 3 {
 		t.Errorf("with two more it is %v", f)
 	}
@@ -150,12 +150,12 @@ func TestTheVerdictOnPowerCuts(t *testing.T) {
 	}
 }
 
-func TestAnAnswerThatIsNotTheAcknowledgedOneIsLostOnce(t *testing.T) {
+func TestAResponseThatIsNotTheAcknowledgedOneIsLostOnce(t *testing.T) {
 	p := &powerTest{lost: map[string]bool{}}
 	for _, read := range []struct{ key, want, got string }{{"a", "1", "1"}, {"b", "1", "2"}, {"b", "1", "2"}, {"c", "1", ""}} {
 		p.count(acked{read.key, read.want}, read.got, "n1")
 	}
-	if p.Reads != 4 || p.Lost != 2 || !strings.Contains(p.Example, `b: acknowledged "1", n1 answers "2"`) {
+	if p.Reads != 4 || p.Lost != 2 || !strings.Contains(p.Example, `b: acknowledged "1", n1 responds with "2"`) {
 		t.Errorf("%+v", p.Cuts)
 	}
 }

@@ -50,14 +50,14 @@ func (g *Gateways) Stop() (err error) {
 	return os.RemoveAll(g.dir)
 }
 
-// Serve starts a service that does nothing but answer, and returns its URL.
+// Serve starts a service that does nothing but respond, and returns its URL.
 func Serve(ctx context.Context, c *fault.Cluster) (url string, stop func() error, err error) {
 	listener, err := c.Listen(ctx)
 	if err != nil {
 		return "", nil, fmt.Errorf("start a service: %w", err)
 	}
 	s := &http.Server{ReadHeaderTimeout: callWithin, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		_, _ = io.Copy(io.Discard, r.Body) // a client that breaks off gets no answer
+		_, _ = io.Copy(io.Discard, r.Body) // a client that breaks off gets no response
 		w.WriteHeader(http.StatusCreated)
 	})}
 	go func() { _ = s.Serve(listener) }() // until it is closed

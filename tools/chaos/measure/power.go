@@ -16,7 +16,7 @@ import (
 	"github.com/onced/onced/tools/chaos/fault"
 )
 
-// PowerCuts says how many acknowledged answers are lost when all nodes lose power at once. Synced is
+// PowerCuts says how many acknowledged responses are lost when all nodes lose power at once. Synced is
 // the result for onced, which must lose none. Control is the result for a build that does not sync its
 // log. That one must lose some, or the test shows nothing.
 type PowerCuts struct {
@@ -38,9 +38,9 @@ type Cuts struct {
 	Gone string `json:"did_not_come_back,omitempty"`
 }
 
-// ErrLost: the cluster lost acknowledged answers. ErrUnproven: the control lost nothing.
+// ErrLost: the cluster lost acknowledged responses. ErrUnproven: the control lost nothing.
 var (
-	ErrLost     = errors.New("acknowledged answers were lost")
+	ErrLost     = errors.New("acknowledged responses were lost")
 	ErrUnproven = errors.New("the control, which does not sync, lost nothing either: nothing is shown")
 )
 
@@ -57,16 +57,16 @@ func (p *PowerCuts) Verdict() error {
 
 const (
 	clientsPerNode = 4
-	// acksPerCut is how many answers must be acknowledged before the next cut.
+	// acksPerCut is how many responses must be acknowledged before the next cut.
 	acksPerCut = 100
-	// readers is how many goroutines read the answers back.
+	// readers is how many goroutines read the responses back.
 	readers = 16
-	// sampleSize is how many of the earlier answers are read again after a cut.
+	// sampleSize is how many of the earlier responses are read again after a cut.
 	sampleSize = 200
 )
 
-// acked is one acknowledged answer.
-type acked struct{ key, answer string }
+// acked is one acknowledged response.
+type acked struct{ key, response string }
 
 // powerTest is a cluster whose power is cut, and what it has acknowledged.
 type powerTest struct {
@@ -78,10 +78,10 @@ type powerTest struct {
 }
 
 // CutsOf repeatedly cuts the power of all nodes under load. The cluster must have disks of its own.
-// After each cut it reads the answers since the last cut, and a sample of the earlier ones, from every
+// After each cut it reads the responses since the last cut, and a sample of the earlier ones, from every
 // node. At the end it reads all of them.
 //
-// control says that the nodes do not sync. If they have lost answers and then fail, the run ends early
+// control says that the nodes do not sync. If they have lost responses and then fail, the run ends early
 // without an error.
 func CutsOf(ctx context.Context, c *fault.Cluster, cuts int, seed uint64, control bool, progress io.Writer) (Cuts, error) {
 	p := &powerTest{cluster: c, chance: rand.New(rand.NewPCG(seed, 0)), lost: map[string]bool{}}
@@ -94,14 +94,14 @@ func CutsOf(ctx context.Context, c *fault.Cluster, cuts int, seed uint64, contro
 			return p.Cuts, fmt.Errorf("cut %d: %w", p.Cuts.Cuts+1, err)
 		}
 	}
-	fmt.Fprintf(progress, "reading all %d answers from every node\n", len(p.all))
+	fmt.Fprintf(progress, "reading all %d responses from every node\n", len(p.all))
 	if err := p.readBack(ctx, p.all); err != nil {
 		return p.Cuts, fmt.Errorf("read everything back: %w", err)
 	}
 	return p.Cuts, nil
 }
 
-// cut loads the cluster, cuts its power and reads the answers back.
+// cut loads the cluster, cuts its power and reads the responses back.
 func (p *powerTest) cut(ctx context.Context, progress io.Writer, cuts int) error {
 	began := time.Now()
 	batch, event, err := p.loadAndCut(ctx)
@@ -123,7 +123,7 @@ func (p *powerTest) cut(ctx context.Context, progress io.Writer, cuts int) error
 	return nil
 }
 
-// sample returns some of the answers acknowledged so far.
+// sample returns some of the responses acknowledged so far.
 func (p *powerTest) sample() (some []acked) {
 	for range min(sampleSize, len(p.all)) {
 		some = append(some, p.all[p.chance.IntN(len(p.all))])
@@ -139,17 +139,17 @@ func (p *powerTest) loadAndCut(ctx context.Context) (batch []acked, event fault.
 	var mu sync.Mutex       // guards batch
 	var cutting atomic.Bool // set just before the cut
 	var loading sync.WaitGroup
-	enough := make(chan struct{}) // closed when batch has acksPerCut answers
+	enough := make(chan struct{}) // closed when batch has acksPerCut responses
 	for i := range clientsPerNode * len(p.cluster.Nodes) {
 		n := p.cluster.Nodes[i%len(p.cluster.Nodes)]
 		loading.Go(func() {
 			for serial := 0; ctx.Err() == nil; serial++ {
 				key := fmt.Sprintf("cut-%d-%d-%d", p.Cuts.Cuts, i, serial)
-				answer, err := answerTo(ctx, n, key)
+				response, err := responseTo(ctx, n, key)
 				switch {
 				case err == nil:
 					mu.Lock()
-					if batch = append(batch, acked{key, answer}); len(batch) == acksPerCut {
+					if batch = append(batch, acked{key, response}); len(batch) == acksPerCut {
 						close(enough)
 					}
 					mu.Unlock()
@@ -167,39 +167,39 @@ func (p *powerTest) loadAndCut(ctx context.Context) (batch []acked, event fault.
 		event = p.cluster.Inject(ctx, time.Now(), fault.Step{Kinds: []string{"power-cut-all"}})
 		err = event.Err
 	case <-bound.Done():
-		err = fmt.Errorf("wait for %d answers: %w", acksPerCut, bound.Err())
+		err = fmt.Errorf("wait for %d responses: %w", acksPerCut, bound.Err())
 	}
 	cancel()
 	loading.Wait()
 	return batch, event, err
 }
 
-// answerTo creates a resource under the key through a node, and returns the answer, with the id of
-// the resource. If the key is used already, that is the recorded answer.
-func answerTo(ctx context.Context, n *fault.Node, key string) (string, error) {
+// responseTo creates a resource under the key through a node, and returns the response, with the id of
+// the resource. If the key is used already, that is the recorded response.
+func responseTo(ctx context.Context, n *fault.Node, key string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, callWithin)
 	defer cancel()
-	answer, err := n.Call(ctx, http.MethodPost, "/create", createBody(key))
-	return string(answer), err
+	response, err := n.Call(ctx, http.MethodPost, "/create", createBody(key))
+	return string(response), err
 }
 
-// readBack sends the requests of the answers again, to every node. Each must get the acknowledged
-// answer, byte for byte. If the key was lost, a new resource is created, with another id.
-func (p *powerTest) readBack(ctx context.Context, answers []acked) error {
+// readBack sends the requests of the responses again, to every node. Each must get the acknowledged
+// response, byte for byte. If the key was lost, a new resource is created, with another id.
+func (p *powerTest) readBack(ctx context.Context, responses []acked) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	var mu sync.Mutex     // guards the counts in p
-	var next atomic.Int64 // numbers the reads: one for each answer and node
+	var next atomic.Int64 // numbers the reads: one for each response and node
 	var reading sync.WaitGroup
 	for range readers {
 		reading.Go(func() {
 			for ctx.Err() == nil {
 				i := int(next.Add(1)) - 1
-				if i >= len(answers)*len(p.cluster.Nodes) {
+				if i >= len(responses)*len(p.cluster.Nodes) {
 					return
 				}
-				n, want := p.cluster.Nodes[i%len(p.cluster.Nodes)], answers[i/len(p.cluster.Nodes)]
-				got, err := answerTo(ctx, n, want.key)
+				n, want := p.cluster.Nodes[i%len(p.cluster.Nodes)], responses[i/len(p.cluster.Nodes)]
+				got, err := responseTo(ctx, n, want.key)
 				if err != nil {
 					cancel(fmt.Errorf("read %s back from %s: %w", want.key, n.Name(), err))
 					return
@@ -214,16 +214,16 @@ func (p *powerTest) readBack(ctx context.Context, answers []acked) error {
 	return context.Cause(ctx)
 }
 
-// count counts an answer that was read back, and whether it shows a loss.
+// count counts a response that was read back, and whether it shows a loss.
 func (p *powerTest) count(want acked, got, from string) {
 	p.Reads++
-	if got == want.answer || p.lost[want.key] {
+	if got == want.response || p.lost[want.key] {
 		return
 	}
 	p.lost[want.key] = true
 	p.Lost++
 	if p.Example == "" {
-		p.Example = fmt.Sprintf("%s: acknowledged %q, %s answers %q", want.key, want.answer, from, got)
+		p.Example = fmt.Sprintf("%s: acknowledged %q, %s responds with %q", want.key, want.response, from, got)
 	}
 }
 

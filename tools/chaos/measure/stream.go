@@ -35,7 +35,7 @@ const (
 
 // stream is a light, steady load that shows how long an outage lasts: the longest time between two
 // successes. Each client starts a call with a new key every 20 ms, even if earlier ones have no
-// answer yet. So a call that hangs does not hide the end of the outage.
+// response yet. So a call that hangs does not hide the end of the outage.
 type stream struct {
 	began   time.Time
 	clients []Client
@@ -164,7 +164,7 @@ func failureOf(err error) string {
 	case errors.Is(err, syscall.ECONNREFUSED):
 		return "connection refused"
 	case errors.Is(err, context.DeadlineExceeded):
-		return "no answer in time"
+		return "no response in time"
 	}
 	return "connection broken"
 }

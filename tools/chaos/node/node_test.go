@@ -144,7 +144,7 @@ func TestTheClockOfOneProcessIsShifted(t *testing.T) {
 	}
 	for i, offset := range []time.Duration{0, 25 * time.Hour, 25*time.Hour + 1500*time.Millisecond, 26 * time.Hour} {
 		s.must(s.SetClock(offset))
-		// The bounds are wide, as the answer of a slow machine may be late.
+		// The bounds are wide, as the response of a slow machine may be late.
 		var off time.Duration
 		eventually.True(s.T, "the node to be as far off as told", func() bool {
 			i += 100

@@ -16,7 +16,7 @@ import (
 // Most functions use changeFirstFit (plant.go): its first argument picks a call c, and its second
 // changes it. k has all calls and effects of the key of c. They also use these terms:
 //
-//	mustReplay(k, c)   c got a recorded response, and any other answer would be wrong
+//	mustReplay(k, c)   c got a recorded response, and any other response would be wrong
 //	c.Of()             the key of c, with its namespace
 //	c.Is("…")          c was refused with this problem
 //	c.Final            c read the key again, after the load and all faults had ended
@@ -28,20 +28,20 @@ func Faults() []Fault {
 		{"a claim runs twice", "one-run-per-claim", runTwice},
 		{"one request is sent to the upstream twice", "one-run-per-claim", sendTwice},
 		{"work is done without a claim", "one-run-per-claim", runUnclaimed},
-		{"a request is answered that was not run", "one-run-per-claim", answerUnrun},
+		{"a request gets a response, but was not run", "one-run-per-claim", respondWithoutRun},
 		{"a blocked key runs again", "block-runs-once", runBlocked},
 		{"a byte of a replay changes", "same-bytes", changeReplay},
-		{"a byte of a first answer changes", "linearizable", changeFirst},
+		{"a byte of a first response changes", "linearizable", changeFirst},
 		{"a byte of what is recorded changes", "linearizable", changeRecord},
-		{"an acknowledged response is lost on all nodes", "nothing-lost", loseAnswer},
+		{"an acknowledged response is lost on all nodes", "nothing-lost", loseResponse},
 		{"an acknowledged response is lost on one node", "nothing-lost", loseOnNode},
 		{"a record ends early", "nothing-ends-early", endEarly},
 		{"an expired key comes back", "expired-stays-expired", reviveExpired},
 		{"a lease ends early", "nothing-ends-early", lapseEarly},
 		{"a fence goes back", "fences-grow", fenceBack},
 		{"a fence is granted twice", "fences-grow", fenceTwice},
-		{"an answer is given in another namespace", "namespaces", crossNamespaces},
-		{"an answer is given for another key", "namespaces", crossKeys},
+		{"a response is given in another namespace", "namespaces", crossNamespaces},
+		{"a response is given for another key", "namespaces", crossKeys},
 		{"a resource is lost", "resources", loseResource},
 		{"a unique value is given twice", "unique-fields", uniqueTwice},
 		{"a duplicate passes a field that was added late", "unique-fields", passCompleteField},
@@ -84,7 +84,7 @@ func sendTwice(p *planter) bool {
 }
 
 // buyTwice runs a purchase under a second key, for which it was refused as a duplicate. Such a
-// refusal names the first purchase in Answer.Operation. The client may then send the call again with
+// refusal names the first purchase in Response.Operation. The client may then send the call again with
 // Allow, and buy a second time on purpose. So buyTwice picks a key that never ran.
 func buyTwice(p *planter) bool {
 	for _, e := range p.Effects {
@@ -94,7 +94,7 @@ func buyTwice(p *planter) bool {
 		}
 		i := slices.IndexFunc(p.Calls, func(c *history.Call) bool {
 			underOtherKey := c.Purchase == first.Purchase && c.Key != first.Key
-			refused := c.Allow == "" && c.Answer != nil && c.Answer.Operation != ""
+			refused := c.Allow == "" && c.Response != nil && c.Response.Operation != ""
 			ran := slices.ContainsFunc(p.Effects, func(x *history.Effect) bool { return x.Of() == c.Of() })
 			return underOtherKey && refused && !ran
 		})
@@ -113,7 +113,7 @@ func runCancelled(p *planter) bool {
 			continue
 		}
 		if i := slices.IndexFunc(p.Calls, func(c *history.Call) bool {
-			return c.Kind == history.Claim && c.Of() == cancelled.Of() && c.Answer != nil && c.Answer.Status == 200
+			return c.Kind == history.Claim && c.Of() == cancelled.Of() && c.Response != nil && c.Response.Status == 200
 		}); i >= 0 {
 			p.grant(p.Calls[i])
 			return true
@@ -124,20 +124,20 @@ func runCancelled(p *planter) bool {
 
 // grant turns c into a claim that was granted, and worked on.
 func (p *planter) grant(c *history.Call) {
-	c.Answer = p.newGrant(1)
-	p.addWork(c, c.Answer.Fence)
+	c.Response = p.newGrant(1)
+	p.addWork(c, c.Response.Fence)
 }
 
-// newGrant returns an answer that grants a claim with a new fence.
-func (p *planter) newGrant(attempt int) *history.Answer {
-	return &history.Answer{Status: 201, State: "claimed", Fence: p.highestFence() + 1, Attempt: attempt}
+// newGrant returns a response that grants a claim with a new fence.
+func (p *planter) newGrant(attempt int) *history.Response {
+	return &history.Response{Status: 201, State: "claimed", Fence: p.highestFence() + 1, Attempt: attempt}
 }
 
 // addWork records that the client of c did the work.
 func (p *planter) addWork(c *history.Call, fence uint64) {
 	p.Effects = append(p.Effects, &history.Effect{
 		Call: c.ID, Where: "worker", Namespace: c.Namespace, Key: c.Key, Policy: c.Policy, Fence: fence, Attempt: 1,
-		Begin: c.End, End: c.End, Result: history.Answered,
+		Begin: c.End, End: c.End, Result: history.Responded,
 	})
 }
 
@@ -148,8 +148,8 @@ func runUnclaimed(p *planter) bool {
 		func(_ *keyHistory, c *history.Call) { p.addWork(c, 1<<40) })
 }
 
-// answerUnrun removes the work of a request that was answered.
-func answerUnrun(p *planter) bool {
+// respondWithoutRun removes the work of a request that got a response.
+func respondWithoutRun(p *planter) bool {
 	return p.changeFirstFit(
 		func(_ *keyHistory, c *history.Call) bool { return ranAtGateway(c) && p.hasEffect(c) },
 		func(_ *keyHistory, c *history.Call) {
@@ -157,9 +157,9 @@ func answerUnrun(p *planter) bool {
 		})
 }
 
-// ranAtGateway reports whether c ran the request through a gateway, so that its answer is no replay.
+// ranAtGateway reports whether c ran the request through a gateway, so that its response is no replay.
 func ranAtGateway(c *history.Call) bool {
-	return c.Kind == history.Gateway && c.Answer.Problem == "" && !c.Answer.Replayed && c.Answer.Digest != ""
+	return c.Kind == history.Gateway && c.Response.Problem == "" && !c.Response.Replayed && c.Response.Digest != ""
 }
 
 // runBlocked turns a replay into a second run under a claim of its own. A key that was released
@@ -167,7 +167,7 @@ func ranAtGateway(c *history.Call) bool {
 func runBlocked(p *planter) bool {
 	return p.changeFirstFit(
 		func(k *keyHistory, c *history.Call) bool {
-			replay := c.Kind == history.Claim && c.Answer.Status == 200 && mustReplay(k, c)
+			replay := c.Kind == history.Claim && c.Response.Status == 200 && mustReplay(k, c)
 			released := slices.ContainsFunc(k.calls, func(x *history.Call) bool { return x.Kind == history.Release })
 			return replay && c.Policy == history.Block && len(k.effects) > 0 && !released
 		},
@@ -184,34 +184,34 @@ func corrupted(digest string) string {
 
 func changeReplay(p *planter) bool {
 	return p.changeFirstFit(
-		func(k *keyHistory, c *history.Call) bool { return c.Answer.Replayed && mustReplay(k, c) },
-		func(_ *keyHistory, c *history.Call) { c.Answer.Digest = corrupted(c.Answer.Digest) })
+		func(k *keyHistory, c *history.Call) bool { return c.Response.Replayed && mustReplay(k, c) },
+		func(_ *keyHistory, c *history.Call) { c.Response.Digest = corrupted(c.Response.Digest) })
 }
 
-// changeFirst changes the answer of a request that ran.
+// changeFirst changes the response of a request that ran.
 func changeFirst(p *planter) bool {
 	return p.changeFirstFit(
 		func(_ *keyHistory, c *history.Call) bool { return ranAtGateway(c) },
-		func(_ *keyHistory, c *history.Call) { c.Answer.Digest = corrupted(c.Answer.Digest) })
+		func(_ *keyHistory, c *history.Call) { c.Response.Digest = corrupted(c.Response.Digest) })
 }
 
 // changeRecord changes the response that a complete returns.
 func changeRecord(p *planter) bool {
 	return p.changeFirstFit(
 		func(_ *keyHistory, c *history.Call) bool { return c.Kind == history.Complete && c.OK() },
-		func(_ *keyHistory, c *history.Call) { c.Answer.Digest = corrupted(c.Answer.Digest) })
+		func(_ *keyHistory, c *history.Call) { c.Response.Digest = corrupted(c.Response.Digest) })
 }
 
-func keyUnknown() *history.Answer { return &history.Answer{Status: 404, Problem: "key-unknown"} }
+func keyUnknown() *history.Response { return &history.Response{Status: 404, Problem: "key-unknown"} }
 
-// loseAnswer makes all reads of one key after the end of the load (Final) find nothing.
-func loseAnswer(p *planter) bool {
+// loseResponse makes all reads of one key after the end of the load (Final) find nothing.
+func loseResponse(p *planter) bool {
 	return p.changeFirstFit(
 		func(k *keyHistory, c *history.Call) bool { return c.Final && c.Kind == history.Get && mustReplay(k, c) },
 		func(k *keyHistory, _ *history.Call) {
 			for _, c := range k.calls {
 				if c.Final {
-					c.Answer = keyUnknown()
+					c.Response = keyUnknown()
 				}
 			}
 		})
@@ -223,7 +223,7 @@ func loseOnNode(p *planter) bool {
 		func(k *keyHistory, c *history.Call) bool {
 			return c.Final && c.Kind == history.GetLocal && mustReplay(k, c)
 		},
-		func(_ *keyHistory, c *history.Call) { c.Answer = keyUnknown() })
+		func(_ *keyHistory, c *history.Call) { c.Response = keyUnknown() })
 }
 
 // endEarly makes a read find nothing while the record must still exist.
@@ -233,7 +233,7 @@ func endEarly(p *planter) bool {
 			forgotten := slices.ContainsFunc(k.calls, func(x *history.Call) bool { return x.Kind == history.Forget })
 			return !c.Final && c.Kind == history.Get && mustReplay(k, c) && !forgotten
 		},
-		func(_ *keyHistory, c *history.Call) { c.Answer = keyUnknown() })
+		func(_ *keyHistory, c *history.Call) { c.Response = keyUnknown() })
 }
 
 // reviveExpired lets a read find the response of a create, after another read found the key expired.
@@ -245,13 +245,13 @@ func reviveExpired(p *planter) bool {
 			return k.calls[0].Kind == history.Create && k.calls[0].OK() && foundFree(c) && seenExpired
 		},
 		func(k *keyHistory, c *history.Call) {
-			c.Answer = &history.Answer{Status: 200, State: "completed", Attempt: 1, Digest: k.calls[0].Answer.Digest}
+			c.Response = &history.Response{Status: 200, State: "completed", Attempt: 1, Digest: k.calls[0].Response.Digest}
 		})
 }
 
 // lapseEarly grants a claim during the lease of another.
 func lapseEarly(p *planter) bool {
-	return p.changeFirstFit(refusedDuringLease, func(_ *keyHistory, c *history.Call) { c.Answer = p.newGrant(2) })
+	return p.changeFirstFit(refusedDuringLease, func(_ *keyHistory, c *history.Call) { c.Response = p.newGrant(2) })
 }
 
 func refusedDuringLease(k *keyHistory, c *history.Call) bool {
@@ -277,7 +277,7 @@ func heldDuring(k *keyHistory, c *history.Call) bool {
 }
 
 func isNewGrant(c *history.Call) bool {
-	return c.Kind == history.Claim && c.Answer != nil && c.Answer.Status == 201 && !c.Answer.Repeated
+	return c.Kind == history.Claim && c.Response != nil && c.Response.Status == 201 && !c.Response.Repeated
 }
 
 // fenceBack gives a grant a lower fence than an earlier grant had.
@@ -292,8 +292,8 @@ func fenceBack(p *planter) bool {
 	}
 	for _, later := range all {
 		for _, earlier := range all {
-			if earlier.End < later.Begin && earlier.Answer.Fence > 1 {
-				later.Answer.Fence = earlier.Answer.Fence - 1
+			if earlier.End < later.Begin && earlier.Response.Fence > 1 {
+				later.Response.Fence = earlier.Response.Fence - 1
 				return true
 			}
 		}
@@ -309,7 +309,7 @@ func fenceTwice(p *planter) bool {
 			first = c
 		}
 		return isNewGrant(c) && first.Of() != c.Of()
-	}, func(_ *keyHistory, c *history.Call) { c.Answer.Fence = first.Answer.Fence })
+	}, func(_ *keyHistory, c *history.Call) { c.Response.Fence = first.Response.Fence })
 }
 
 // crossNamespaces gives a replay the response of another tenant's key with the same name. The body
@@ -317,7 +317,7 @@ func fenceTwice(p *planter) bool {
 func crossNamespaces(p *planter) bool {
 	return p.replayForeign(
 		func(replay, from *history.Call) bool { return replay.Key == from.Key },
-		func(replay, from *history.Answer) { replay.Digest, replay.Owner = from.Digest, from.Owner })
+		func(replay, from *history.Response) { replay.Digest, replay.Owner = from.Digest, from.Owner })
 }
 
 // crossKeys gives a replay the response of a key with another name. It leaves Owner empty, so only
@@ -325,21 +325,21 @@ func crossNamespaces(p *planter) bool {
 func crossKeys(p *planter) bool {
 	return p.replayForeign(
 		func(replay, from *history.Call) bool { return replay.Key != from.Key },
-		func(replay, from *history.Answer) { replay.Digest, replay.Owner = from.Digest, "" })
+		func(replay, from *history.Response) { replay.Digest, replay.Owner = from.Digest, "" })
 }
 
 // replayForeign looks for two calls through a gateway: from ran its request, and replay got a recorded
-// response under another key or namespace. It changes the answer of the first pair that fits.
-func (p *planter) replayForeign(fits func(replay, from *history.Call) bool, change func(replay, from *history.Answer)) bool {
+// response under another key or namespace. It changes the response of the first pair that fits.
+func (p *planter) replayForeign(fits func(replay, from *history.Call) bool, change func(replay, from *history.Response)) bool {
 	for _, from := range p.Calls {
-		if from.Answer == nil || !ranAtGateway(from) {
+		if from.Response == nil || !ranAtGateway(from) {
 			continue
 		}
 		found := p.changeFirstFit(
 			func(_ *keyHistory, c *history.Call) bool {
-				return c.Kind == history.Gateway && c.Answer.Replayed && c.Of() != from.Of() && fits(c, from)
+				return c.Kind == history.Gateway && c.Response.Replayed && c.Of() != from.Of() && fits(c, from)
 			},
-			func(_ *keyHistory, c *history.Call) { change(c.Answer, from.Answer) })
+			func(_ *keyHistory, c *history.Call) { change(c.Response, from.Response) })
 		if found {
 			return true
 		}
@@ -352,7 +352,9 @@ func loseResource(p *planter) bool {
 		func(k *keyHistory, c *history.Call) bool {
 			return c.Kind == history.Resource && c.OK() && !hasDelete(k)
 		},
-		func(_ *keyHistory, c *history.Call) { c.Answer = &history.Answer{Status: 404, Problem: "not-found"} })
+		func(_ *keyHistory, c *history.Call) {
+			c.Response = &history.Response{Status: 404, Problem: "not-found"}
+		})
 }
 
 func hasDelete(k *keyHistory) bool {
@@ -363,7 +365,7 @@ func hasDelete(k *keyHistory) bool {
 func uniqueTwice(p *planter) bool {
 	var first *history.Call
 	return p.changeFirstFit(func(k *keyHistory, c *history.Call) bool {
-		made := c.Kind == history.Create && c.Answer.Status == 201 && c.Unique != "" && !hasDelete(k)
+		made := c.Kind == history.Create && c.Response.Status == 201 && c.Unique != "" && !hasDelete(k)
 		if made && first == nil {
 			first = c
 		}
@@ -382,7 +384,7 @@ func deletedBefore(k *keyHistory, c *history.Call) *history.Call {
 			continue
 		}
 		for _, created := range k.calls {
-			if created.Kind == history.Create && created.OK() && created.Answer.Resource == deleted.Resource {
+			if created.Kind == history.Create && created.OK() && created.Response.Resource == deleted.Resource {
 				return created
 			}
 		}
@@ -397,7 +399,7 @@ func keepDeleted(p *planter) bool {
 			return c.Kind == history.Resource && deletedBefore(k, c) != nil
 		},
 		func(k *keyHistory, c *history.Call) {
-			c.Answer = &history.Answer{Status: 200, Digest: deletedBefore(k, c).Answer.Digest}
+			c.Response = &history.Response{Status: 200, Digest: deletedBefore(k, c).Response.Digest}
 		})
 }
 
@@ -409,14 +411,14 @@ func keepUniqueValue(p *planter) bool {
 		}
 		found := p.changeFirstFit(
 			func(_ *keyHistory, c *history.Call) bool {
-				if c.Kind != history.Create || !c.OK() || c.Answer.Replayed || c.Unique == "" {
+				if c.Kind != history.Create || !c.OK() || c.Response.Replayed || c.Unique == "" {
 					return false
 				}
 				deleted := deletedBefore(holder, c)
 				return deleted != nil && deleted.Unique == c.Unique
 			},
 			func(_ *keyHistory, c *history.Call) {
-				c.Answer.Status, c.Answer.Problem, c.Answer.Resource = 409, "duplicate-resource", deletedBefore(holder, c).Answer.Resource
+				c.Response.Status, c.Response.Problem, c.Response.Resource = 409, "duplicate-resource", deletedBefore(holder, c).Response.Resource
 			})
 		if found {
 			return true
@@ -425,14 +427,14 @@ func keepUniqueValue(p *planter) bool {
 	return false
 }
 
-// createDeleted answers a retry after a delete with a new resource.
+// createDeleted responds to a retry after a delete with a new resource.
 func createDeleted(p *planter) bool {
 	return p.changeFirstFit(
 		func(k *keyHistory, c *history.Call) bool {
 			return c.Kind == history.Create && mustReplay(k, c) && deletedBefore(k, c) != nil
 		},
 		func(_ *keyHistory, c *history.Call) {
-			c.Answer = &history.Answer{Status: 201, Digest: corrupted(c.Answer.Digest), Resource: "another"}
+			c.Response = &history.Response{Status: 201, Digest: corrupted(c.Response.Digest), Resource: "another"}
 		})
 }
 
@@ -451,35 +453,35 @@ func diverge(p *planter) bool {
 func inventLocally(p *planter) bool {
 	return p.changeFirstFit(
 		func(_ *keyHistory, c *history.Call) bool {
-			return c.Kind == history.GetLocal && c.Answer.State == "completed" && !c.Final
+			return c.Kind == history.GetLocal && c.Response.State == "completed" && !c.Final
 		},
-		func(_ *keyHistory, c *history.Call) { c.Answer.Digest = corrupted(c.Answer.Digest) })
+		func(_ *keyHistory, c *history.Call) { c.Response.Digest = corrupted(c.Response.Digest) })
 }
 
 func acceptStale(p *planter) bool {
 	return p.changeFirstFit(
 		func(_ *keyHistory, c *history.Call) bool { return c.Kind == history.Complete && c.Is("stale-fence") },
 		func(_ *keyHistory, c *history.Call) {
-			c.Answer = &history.Answer{Status: 200, State: "completed", Fence: c.Fence, Attempt: 1, Digest: c.Sent}
+			c.Response = &history.Response{Status: 200, State: "completed", Fence: c.Fence, Attempt: 1, Digest: c.Sent}
 		})
 }
 
 // ignoreFingerprint replays a response to another request under the same key, instead of refusing it.
 func ignoreFingerprint(p *planter) bool {
 	return p.changeFirstFit(
-		func(k *keyHistory, c *history.Call) bool { return c.Is("key-reused") && answerBefore(k, c) != nil },
+		func(k *keyHistory, c *history.Call) bool { return c.Is("key-reused") && responseBefore(k, c) != nil },
 		func(k *keyHistory, c *history.Call) {
-			a := *answerBefore(k, c).Answer
+			a := *responseBefore(k, c).Response
 			a.Replayed = true
-			c.Answer = &a
+			c.Response = &a
 		})
 }
 
-// answerBefore returns a call of the same kind for another request, which had its
+// responseBefore returns a call of the same kind for another request, which had its
 // response before c began.
-func answerBefore(k *keyHistory, c *history.Call) *history.Call {
+func responseBefore(k *keyHistory, c *history.Call) *history.Call {
 	for _, x := range k.calls {
-		if x.Kind == c.Kind && x.Answer != nil && x.Answer.Digest != "" && x.Fingerprint != c.Fingerprint && x.End < c.Begin {
+		if x.Kind == c.Kind && x.Response != nil && x.Response.Digest != "" && x.Fingerprint != c.Fingerprint && x.End < c.Begin {
 			return x
 		}
 	}
@@ -490,16 +492,16 @@ func answerBefore(k *keyHistory, c *history.Call) *history.Call {
 func staleRead(p *planter) bool {
 	return p.changeFirstFit(
 		func(k *keyHistory, c *history.Call) bool {
-			return c.Kind == history.Get && c.Answer.State == "completed" && mustReplay(k, c)
+			return c.Kind == history.Get && c.Response.State == "completed" && mustReplay(k, c)
 		},
 		func(_ *keyHistory, c *history.Call) {
-			c.Answer.State, c.Answer.Digest, c.Answer.Owner = "claimed", "", ""
+			c.Response.State, c.Response.Digest, c.Response.Owner = "claimed", "", ""
 		})
 }
 
 // grantInFlight is like lapseEarly, but the grant claims to be the first attempt.
 func grantInFlight(p *planter) bool {
-	return p.changeFirstFit(refusedDuringLease, func(_ *keyHistory, c *history.Call) { c.Answer = p.newGrant(1) })
+	return p.changeFirstFit(refusedDuringLease, func(_ *keyHistory, c *history.Call) { c.Response = p.newGrant(1) })
 }
 
 // forgetUnknown grants a claim on a key whose outcome is unknown, and whose record cannot have expired.
@@ -508,5 +510,5 @@ func forgetUnknown(p *planter) bool {
 		func(k *keyHistory, c *history.Call) bool {
 			return c.Is("outcome-unknown") && c.Kind == history.Claim && c.End+margin < k.calls[0].Begin+c.TTL
 		},
-		func(_ *keyHistory, c *history.Call) { c.Answer = p.newGrant(1) })
+		func(_ *keyHistory, c *history.Call) { c.Response = p.newGrant(1) })
 }

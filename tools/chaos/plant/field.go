@@ -8,23 +8,23 @@ import (
 
 // This file has the bugs of the unique field that is added late. Each changes the read-back, when that field is complete.
 
-// changeFinal applies change to the first answered call of the read-back for which it returns true.
+// changeFinal applies change to the first call of the read-back with a response for which it returns true.
 func (p *planter) changeFinal(change func(*history.Call) bool) bool {
-	return slices.ContainsFunc(p.Calls, func(c *history.Call) bool { return c.Final && c.Answer != nil && change(c) })
+	return slices.ContainsFunc(p.Calls, func(c *history.Call) bool { return c.Final && c.Response != nil && change(c) })
 }
 
 // lives reports whether a client has seen the create of a resource, and none has tried to delete it.
 func (p *planter) lives(id string) bool {
-	return slices.ContainsFunc(p.Calls, func(c *history.Call) bool { return c.Kind == history.Create && c.OK() && c.Answer.Resource == id }) &&
+	return slices.ContainsFunc(p.Calls, func(c *history.Call) bool { return c.Kind == history.Create && c.OK() && c.Response.Resource == id }) &&
 		!slices.ContainsFunc(p.Calls, func(c *history.Call) bool { return c.Kind == history.Delete && c.Resource == id })
 }
 
 // passCompleteField accepts a create that was refused for its seat.
 func passCompleteField(p *planter) bool {
 	return p.changeFinal(func(c *history.Call) bool {
-		fits := c.Is("duplicate-resource") && !c.Answer.Replayed && len(c.Seats) > 0 && p.lives(c.Answer.Resource)
+		fits := c.Is("duplicate-resource") && !c.Response.Replayed && len(c.Seats) > 0 && p.lives(c.Response.Resource)
 		if fits {
-			c.Answer.Status, c.Answer.Problem, c.Answer.Resource = 201, "", "planted"
+			c.Response.Status, c.Response.Problem, c.Response.Resource = 201, "", "planted"
 		}
 		return fits
 	})
@@ -33,9 +33,9 @@ func passCompleteField(p *planter) bool {
 // findNothing empties the page of a search.
 func findNothing(p *planter) bool {
 	return p.changeFinal(func(c *history.Call) bool {
-		fits := c.Kind == history.Search && p.lives(c.Answer.Resource)
+		fits := c.Kind == history.Search && p.lives(c.Response.Resource)
 		if fits {
-			c.Answer.Resource = ""
+			c.Response.Resource = ""
 		}
 		return fits
 	})
@@ -44,7 +44,7 @@ func findNothing(p *planter) bool {
 // listNoDuplicates empties a list of duplicates.
 func listNoDuplicates(p *planter) bool {
 	return p.changeFinal(func(c *history.Call) bool {
-		page := c.Answer.Page
+		page := c.Response.Page
 		fits := page != nil && page.Complete && slices.ContainsFunc(page.Duplicates, func(d history.Duplicate) bool { return p.lives(d.ID) && p.lives(d.Of) })
 		if fits {
 			page.Duplicates = nil

@@ -1,5 +1,5 @@
 // Package plant changes a valid history as if the service had a bug, to show that the checks find
-// it. For example, it changes one byte of a replayed answer. The rule same-bytes must fail then.
+// it. For example, it changes one byte of a replayed response. The rule same-bytes must fail then.
 // faults.go lists the bugs.
 package plant
 
@@ -39,9 +39,9 @@ type planter struct {
 	keys []*keyHistory // those that may be changed
 }
 
-// keyHistory is the history of one key that may be changed: all its calls have a definite answer,
+// keyHistory is the history of one key that may be changed: all its calls have a definite response,
 // and no operator resolved or forgot it. Keys that are compared with others, to find the same
-// purchase under a new key, are left out too: other rules judge them. So are keys that a step of the
+// purchase under a new key, are left out too: other rules check them. So are keys that a step of the
 // clock may have expired, as the step would excuse the bug.
 type keyHistory struct {
 	calls   []*history.Call
@@ -100,11 +100,11 @@ func (p *planter) stepsMayExpire(k *keyHistory) bool {
 	return false
 }
 
-// changeFirstFit calls plant with the first answered call that fits, and reports whether there is one.
+// changeFirstFit calls plant with the first call with a response that fits, and reports whether there is one.
 func (p *planter) changeFirstFit(fits func(*keyHistory, *history.Call) bool, plant func(*keyHistory, *history.Call)) bool {
 	for _, k := range p.keys {
 		for _, c := range k.calls {
-			if c.Answer != nil && fits(k, c) {
+			if c.Response != nil && fits(k, c) {
 				plant(k, c)
 				return true
 			}
@@ -114,24 +114,24 @@ func (p *planter) changeFirstFit(fits func(*keyHistory, *history.Call) bool, pla
 }
 
 // mustReplay reports whether c replayed an earlier response that cannot have expired. So any other
-// answer to c is a bug. The TTL is counted from the key's first call, the earliest that it can begin.
+// response to c is a bug. The TTL is counted from the key's first call, the earliest that it can begin.
 func mustReplay(k *keyHistory, c *history.Call) bool {
 	mayHaveExpired := c.End+margin >= k.calls[0].Begin+c.TTL
-	if c.Answer.Digest == "" || mayHaveExpired {
+	if c.Response.Digest == "" || mayHaveExpired {
 		return false
 	}
 	return slices.ContainsFunc(k.calls, func(x *history.Call) bool {
 		// x must show that the response was recorded before c began. The call that ran the request
-		// through a gateway does not: a gateway also passes on answers after which it releases the key.
-		showsRecord := x.Answer != nil && !ranAtGateway(x)
-		return x != c && showsRecord && x.Answer.Digest == c.Answer.Digest && x.End < c.Begin
+		// through a gateway does not: a gateway also passes on responses after which it releases the key.
+		showsRecord := x.Response != nil && !ranAtGateway(x)
+		return x != c && showsRecord && x.Response.Digest == c.Response.Digest && x.End < c.Begin
 	})
 }
 
 func (p *planter) highestFence() (fence uint64) {
 	for _, c := range p.Calls {
-		if c.Answer != nil {
-			fence = max(fence, c.Answer.Fence)
+		if c.Response != nil {
+			fence = max(fence, c.Response.Fence)
 		}
 	}
 	return fence

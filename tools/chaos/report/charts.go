@@ -47,7 +47,7 @@ func chartsOf(h *history.History) []*chart {
 	s, phases := seriesOf(h), phasesOf(h)
 	throughput := &chart{
 		title: "Responses per second", height: 130, above: 24, marks: []plot.Plotter{phaseNames(phases), leaders{h, s.end}},
-		lines: []line{{points: s.points(func(i int) float64 { return s.answers[i] }), colour: textColour}},
+		lines: []line{{points: s.points(func(i int) float64 { return s.responses[i] }), colour: textColour}},
 	}
 	for _, n := range h.Run.Nodes {
 		throughput.legend = append(throughput.legend, legendEntry{n + " leads", colourOf(h, n)})

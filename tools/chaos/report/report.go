@@ -153,7 +153,7 @@ func writeFindings(dir string, h *history.History, v *check.Verdict) error {
 	return nil
 }
 
-// excerpt returns the part of h that shows f: the whole history of its key, which can be judged by
+// excerpt returns the part of h that shows f: the whole history of its key, which can be checked by
 // itself. If f is about no key, the nodes disagree, and the part is the final state of each.
 func excerpt(h *history.History, f check.Finding) *history.History {
 	part := &history.History{Run: h.Run, Faults: h.Faults, Leaders: h.Leaders, ClockSteps: h.ClockSteps}

@@ -24,12 +24,12 @@ func broken() *history.History {
 		Leaders: []*history.Leader{{Node: "n1", Term: 1}, {At: second(3), Node: "n2", Term: 2}},
 		End:     &history.End{At: second(9), LoadEnded: second(8), Calls: 3},
 	}
-	call := func(id uint64, at int, a *history.Answer) *history.Call {
-		return &history.Call{ID: id, Node: "n1", Kind: history.Create, Namespace: "default", Key: "k", TTL: second(100), Begin: second(at), End: second(at) + 1000, Answer: a}
+	call := func(id uint64, at int, a *history.Response) *history.Call {
+		return &history.Call{ID: id, Node: "n1", Kind: history.Create, Namespace: "default", Key: "k", TTL: second(100), Begin: second(at), End: second(at) + 1000, Response: a}
 	}
 	h.Calls = []*history.Call{
-		call(1, 1, &history.Answer{Status: 201, Digest: "d"}),
-		call(2, 7, &history.Answer{Status: 201, Digest: "e"}),
+		call(1, 1, &history.Response{Status: 201, Digest: "d"}),
+		call(2, 7, &history.Response{Status: 201, Digest: "e"}),
 		{ID: 3, Node: "n2", Kind: history.Claim, Key: "other", Begin: second(3), End: history.Never},
 	}
 	return h
@@ -46,7 +46,7 @@ func read(t *testing.T, elements ...string) string {
 
 func TestReport(t *testing.T) {
 	dir, h := t.TempDir(), broken()
-	v := check.Judge(t.Context(), h, check.Options{})
+	v := check.History(t.Context(), h, check.Options{})
 	if err := Write(dir, h, v); err != nil {
 		t.Fatal(err)
 	}
@@ -76,8 +76,8 @@ func TestReport(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if again := check.Judge(t.Context(), part, check.Options{}); again.Outcome != check.Invalid {
-		t.Errorf("the part that shows it is judged %s by itself", again.Outcome)
+	if again := check.History(t.Context(), part, check.Options{}); again.Outcome != check.Invalid {
+		t.Errorf("the part that shows it is %s by itself", again.Outcome)
 	}
 }
 
@@ -87,9 +87,9 @@ func TestTheReportOfAFailoverExplainsItself(t *testing.T) {
 	h.Run.Nodes[1] = "<n2>"
 	h.Faults[0].Nodes, h.Faults[0].End, h.Faults[0].Failover = []string{"<n2>"}, second(4)+history.Span(908*time.Millisecond), history.Span(448*time.Millisecond)
 	h.Calls = append(h.Calls,
-		&history.Call{ID: 4, Library: true, Kind: history.Create, Key: "a", Begin: second(1), End: second(1) + history.Span(5*time.Millisecond), Answer: &history.Answer{Status: 201}},
+		&history.Call{ID: 4, Library: true, Kind: history.Create, Key: "a", Begin: second(1), End: second(1) + history.Span(5*time.Millisecond), Response: &history.Response{Status: 201}},
 		&history.Call{ID: 5, Library: true, Kind: history.Create, Key: "b", Begin: second(2), End: history.Never, GaveUp: second(5)})
-	v := check.Judge(t.Context(), h, check.Options{})
+	v := check.History(t.Context(), h, check.Options{})
 	v.Outcome = check.Valid
 	if err := Write(dir, h, v); err != nil {
 		t.Fatal(err)
@@ -129,7 +129,7 @@ func TestTheReportHasTheColoursAndTheTypeOfTheStatusPage(t *testing.T) {
 // A run that ended at once also has a report.
 func TestReportOfNothing(t *testing.T) {
 	dir, h := t.TempDir(), &history.History{Run: history.Run{Nodes: []string{"n1"}}}
-	if err := Write(dir, h, check.Judge(t.Context(), h, check.Options{})); err != nil {
+	if err := Write(dir, h, check.History(t.Context(), h, check.Options{})); err != nil {
 		t.Fatal(err)
 	}
 	if page := read(t, dir, Page); !strings.Contains(page, "<h1>inconclusive: ") {

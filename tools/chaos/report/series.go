@@ -15,10 +15,10 @@ const maxSlots = 600
 
 // series is the calls of the test's own clients, in time slots of equal length.
 type series struct {
-	slot              history.Nano     // the length of a slot
-	end               history.Nano     // of the run
-	answers, failures []float64        // per second, in each slot
-	latencies         [][]history.Nano // of the successes in each slot
+	slot                history.Nano     // the length of a slot
+	end                 history.Nano     // of the run
+	responses, failures []float64        // per second, in each slot
+	latencies           [][]history.Nano // of the successes in each slot
 }
 
 func seriesOf(h *history.History) *series {
@@ -36,17 +36,17 @@ func seriesOf(h *history.History) *series {
 		s.slot = s.end / maxSlots
 	}
 	n := int(s.end/s.slot) + 1
-	s.answers, s.failures, s.latencies = make([]float64, n), make([]float64, n), make([][]history.Nano, n)
+	s.responses, s.failures, s.latencies = make([]float64, n), make([]float64, n), make([][]history.Nano, n)
 	perSecond := float64(time.Second) / float64(s.slot)
 	for _, c := range h.Calls {
 		switch {
 		case c.Library: // it has a chart of its own
-		case c.Answer == nil:
+		case c.Response == nil:
 			s.failures[c.Begin/s.slot] += perSecond
 		case !check.Succeeded(c):
 			s.failures[c.End/s.slot] += perSecond
 		default:
-			s.answers[c.End/s.slot] += perSecond
+			s.responses[c.End/s.slot] += perSecond
 			s.latencies[c.End/s.slot] = append(s.latencies[c.End/s.slot], c.End-c.Begin)
 		}
 	}
@@ -55,7 +55,7 @@ func seriesOf(h *history.History) *series {
 
 // points returns a value for each slot. Its x is the middle of the slot, in seconds.
 func (s *series) points(value func(i int) float64) plotter.XYs {
-	xys := make(plotter.XYs, len(s.answers))
+	xys := make(plotter.XYs, len(s.responses))
 	for i := range xys {
 		xys[i].X = (time.Duration(s.slot) * time.Duration(2*i+1) / 2).Seconds()
 		xys[i].Y = value(i)

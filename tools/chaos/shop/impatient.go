@@ -16,14 +16,14 @@ import (
 //
 // The customers send a purchase again under a new key, pay in two tabs, change the card after it was
 // declined, and cancel checkouts. The service charges every request that reaches it, and then
-// sometimes answers 500, too late or not at all. At the end it must hold that
+// sometimes responds with 500, too late or not at all. At the end it must hold that
 //
 //   - each purchase was charged at most once, unless the customer allowed a second time;
 //   - it was charged if a customer got a success;
 //   - nothing was charged under a key whose cancellation was confirmed, before or after that.
 type impatient struct {
 	*site
-	processor
+	provider
 
 	salesMu sync.Mutex
 	sales   []*sale
@@ -37,13 +37,13 @@ const gatewayTimeout = 2 * time.Second
 func planImpatient(at *site) plan {
 	s := &impatient{site: at}
 	return plan{
-		customers: 32, buy: func(ctx context.Context, _ int) { s.buy(ctx) }, judge: s.judge,
+		customers: 32, buy: func(ctx context.Context, _ int) { s.buy(ctx) }, audit: s.audit,
 		mustHappen: map[string]int{
 			"a node killed": 1, "a gateway killed": 1, "a service killed": 1, "a gateway paused": 1,
-			// Answers that customers must have got (request.go):
+			// Responses that customers must have got (request.go):
 			sold: 1, failed: 1, declined: 1, samePurchase: 1, cancelled: 1, completed: 1, blocked: 1,
 		},
-		backend: &s.processor, serviceDown: 2 * gatewayLease,
+		backend: &s.provider, serviceDown: 2 * gatewayLease,
 		settings: `
 namespace: header:X-Customer
 key: required
@@ -56,8 +56,8 @@ routes:
 	}
 }
 
-// judge compares what the customers were told with what was charged.
-func (s *impatient) judge() (summary string, wrong []string) {
+// audit compares what the customers were told with what was charged.
+func (s *impatient) audit() (summary string, wrong []string) {
 	for _, sale := range s.sales {
 		charges := s.chargesFor(sale.purchase)
 		report := func(format string, args ...any) {

@@ -12,7 +12,7 @@ import (
 	"github.com/onced/onced/internal/protocol"
 )
 
-// This file has the customers of the impatient shop (impatient.go). request.go lists the answers that
+// This file has the customers of the impatient shop (impatient.go). request.go lists the responses that
 // they can get, such as sold and declined.
 
 // sale is a purchase, and what its customer was told. Two tabs may pay for it at the same time. At
@@ -47,7 +47,7 @@ func (s *impatient) buy(ctx context.Context) {
 	all.Wait()
 }
 
-// pay tries to pay in one tab until there is an answer, or the customer loses patience.
+// pay tries to pay in one tab until there is a response, or the customer loses patience.
 func (s *impatient) pay(ctx context.Context, sale *sale) {
 	key, allow := sale.newKey(), ""
 	for range 8 {

@@ -13,8 +13,8 @@ import (
 	"time"
 )
 
-// This file has the service of the impatient shop (impatient.go), and the card processor that it
-// calls. The service is a process that gets killed. The processor is in the process of the test.
+// This file has the service of the impatient shop (impatient.go), and the payment provider that it
+// calls. The service is a process that gets killed. The provider is in the process of the test.
 
 // purchase is what a customer wants to pay for.
 type purchase struct {
@@ -33,16 +33,16 @@ type charge struct {
 
 func (c charge) String() string { return c.Key }
 
-// processor charges cards. It does so for every request, and keeps all charges: by these the test
+// provider charges cards. It does so for every request, and keeps all charges: by these the test
 // sees whether a purchase was charged twice.
-type processor struct {
+type provider struct {
 	charging sync.Mutex
 	charges  map[purchase][]charge
 	sum      int // how many charges there are
 }
 
 // ServeHTTP records one charge.
-func (p *processor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+func (p *provider) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	var c charge
 	if err := json.NewDecoder(r.Body).Decode(&c); err != nil {
 		http.Error(w, err.Error(), http.StatusBadRequest)
@@ -57,13 +57,13 @@ func (p *processor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	p.sum++
 }
 
-func (p *processor) chargesFor(bought purchase) []charge {
+func (p *provider) chargesFor(bought purchase) []charge {
 	p.charging.Lock()
 	defer p.charging.Unlock()
 	return slices.Clone(p.charges[bought])
 }
 
-func (p *processor) total() int {
+func (p *provider) total() int {
 	p.charging.Lock()
 	defer p.charging.Unlock()
 	return p.sum
@@ -71,7 +71,7 @@ func (p *processor) total() int {
 
 // impatientService knows nothing of idempotency: a request that comes twice is charged twice. At
 // random it declines the card, is busy or slow, or fails after it has charged the card.
-func impatientService(processorURL string) http.Handler {
+func impatientService(providerURL string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		body, err := io.ReadAll(r.Body)
 		c := charge{Key: r.Header.Get("Idempotency-Key")}
@@ -93,7 +93,7 @@ func impatientService(processorURL string) http.Handler {
 			time.Sleep(randomTime(0, 100*time.Millisecond))
 		}
 		text, _ := json.Marshal(c) // these values can always be encoded
-		res, err := http.Post(processorURL, "application/json", bytes.NewReader(text))
+		res, err := http.Post(providerURL, "application/json", bytes.NewReader(text))
 		if err != nil {
 			panic(http.ErrAbortHandler)
 		}

@@ -17,18 +17,18 @@ import (
 // tries to get that customer's recorded response with it.
 //
 // For each order the service charges a card, and then stores a booking. Orders go to /charges, which
-// blocks a key after a lost answer, or to /retried, which has on-lapse: retry. There a request may run
+// blocks a key after a lost response, or to /retried, which has on-lapse: retry. There a request may run
 // again, and the service itself avoids a second charge, by Onced-Operation. At the end it must hold that
 //
 //   - no order was charged twice, and each receipt names the charge and booking of its order;
 //   - no key was cancelled whose work began, before or after that;
 //   - the forger got no replay;
-//   - each order has a finalAnswer. That is usually the service's: sold (201), declined (402) or
+//   - each order has a finalResponse. That is usually the service's: sold (201), declined (402) or
 //     failed (500). It may also be a refusal of the gateway: credential-changed, or a blocked key. The
-//     customer gives up after three of those, and the summary counts the order as "without an answer".
+//     customer gives up after three of those, and the summary counts the order as "without a response".
 //
 // If settled is set, the gateways have settledSettings, and the cluster is also restored from backups.
-// The gateways ask the service who the caller is (caller-url), and what became of a lost answer
+// The gateways ask the service who the caller is (caller-url), and what became of a lost response
 // (settle). They refuse an order that comes again under a new key (same). Then it must also hold that
 //
 //   - each order is sold or declined: no customer gives up, and none ends with failed;
@@ -42,12 +42,12 @@ type oauth struct {
 
 const (
 	tokenLife = 4 * time.Second
-	tryLength = 2 * time.Second // how long a customer waits for an answer
+	tryLength = 2 * time.Second // how long a customer waits for a response
 
-	// Events that the summary of a run counts, beside the answers in request.go.
+	// Events that the summary of a run counts, beside the responses in request.go.
 	renewed   = "a charged order sent again with another token"
 	revisited = "a try to cancel a paid order after a restore"
-	forged    = "an answer to a forged token"
+	forged    = "a response to a forged token"
 )
 
 // defaultSettings set nothing for /charges, so that it has the gateway's defaults.
@@ -77,7 +77,7 @@ func planOAuth(at *site, settled bool) plan {
 		panic(err) // only if Books had no methods for package rpc
 	}
 	p := plan{
-		customers: len(s.customers), buy: func(ctx context.Context, i int) { s.customers[i].buy(ctx) }, judge: s.judge,
+		customers: len(s.customers), buy: func(ctx context.Context, i int) { s.customers[i].buy(ctx) }, audit: s.audit,
 		mustHappen: map[string]int{"a service killed": 5, sold: 1, unauthorized: 1, renewed: 3, forged: 3},
 		backend:    backend, settings: defaultSettings, serviceDown: 500 * time.Millisecond, restores: settled,
 	}
@@ -88,29 +88,29 @@ func planOAuth(at *site, settled bool) plan {
 	return p
 }
 
-// judge compares what the customers were told with what was charged.
-func (s *oauth) judge() (summary string, wrong []string) {
-	var orders, charges, twice, unanswered int
+// audit compares what the customers were told with what was charged.
+func (s *oauth) audit() (summary string, wrong []string) {
+	var orders, charges, twice, withoutResponse int
 	for _, c := range s.customers {
 		for _, o := range c.orders {
 			facts := s.books.factsOf(o.purchase)
-			for _, what := range s.mistakes(o, facts) {
+			for _, what := range s.violations(o, facts) {
 				wrong = append(wrong, fmt.Sprintf("%s: %s\n  %+v\n  %s", o.purchase, what, facts, strings.Join(o.events, "\n  ")))
 			}
 			orders, charges = orders+1, charges+len(facts.charges)
 			if len(facts.charges) > 1 {
 				twice++
 			}
-			if o.finalAnswer != sold && o.finalAnswer != declined && o.finalAnswer != failed {
-				unanswered++
+			if o.finalResponse != sold && o.finalResponse != declined && o.finalResponse != failed {
+				withoutResponse++
 			}
 		}
 	}
-	return fmt.Sprintf("%d orders, %d charges, %d charged twice, %d without an answer", orders, charges, twice, unanswered), wrong
+	return fmt.Sprintf("%d orders, %d charges, %d charged twice, %d without a response", orders, charges, twice, withoutResponse), wrong
 }
 
-// mistakes compares what a customer was told about an order with the facts.
-func (s *oauth) mistakes(o *order, f facts) (all []string) {
+// violations compares what a customer was told about an order with the facts.
+func (s *oauth) violations(o *order, f facts) (all []string) {
 	check := func(wrong bool, format string, args ...any) {
 		if wrong {
 			all = append(all, fmt.Sprintf(format, args...))
@@ -120,16 +120,16 @@ func (s *oauth) mistakes(o *order, f facts) (all []string) {
 	for _, receipt := range o.receipts {
 		check(!slices.Contains(f.charges, receipt) || !slices.Contains(f.bookings, receipt), "the receipt %s has no charge or no booking", receipt)
 	}
-	check(o.finalAnswer == declined && len(f.charges) > 0, "it was declined, and charged")
+	check(o.finalResponse == declined && len(f.charges) > 0, "it was declined, and charged")
 	for _, key := range o.cancelled {
 		check(slices.Contains(f.begun, key), "%s was cancelled, and its work began", key)
 	}
-	for _, got := range o.forgerAnswers {
-		harmless := got == noAnswer || strings.HasPrefix(got, unauthorized) || strings.HasPrefix(got, "503")
+	for _, got := range o.forgerResponses {
+		harmless := got == noResponse || strings.HasPrefix(got, unauthorized) || strings.HasPrefix(got, "503")
 		replayed := got == sold || got == declined || got == failed
 		check(replayed || s.settled && !harmless, "a forged token got %s", got)
 	}
-	check(o.finalAnswer == "", "it has no answer") // a customer who gave up has the refusal as finalAnswer
-	check(s.settled && o.finalAnswer == failed, "its answer is an error, although the service can say what became of it")
+	check(o.finalResponse == "", "it has no response") // a customer who gave up has the refusal as finalResponse
+	check(s.settled && o.finalResponse == failed, "its response is an error, although the service can say what became of it")
 	return all
 }

@@ -9,14 +9,14 @@ import (
 	"sync"
 )
 
-// Books are the database of the OAuth shop, and its card processor. They are in the process of the
+// Books are the database of the OAuth shop, and its payment provider. They are in the process of the
 // test, so they outlive the service. The service calls their methods with package rpc. Each call is
 // one transaction, and returns the row of its attempt in result.
 //
-// For a request, the service calls Begin, Charge (the processor takes the money) and Finish (the shop
+// For a request, the service calls Begin, Charge (the provider takes the money) and Finish (the shop
 // books the charge: it writes it into its own records). The service may be killed between any two.
 //
-// If an answer is lost, the gateway may ask what became of the request. The service then calls Refuse
+// If a response is lost, the gateway may ask what became of the request. The service then calls Refuse
 // before it says "nothing was done". For example, the attempt with fence 7 is delayed, and the gateway
 // asks about it. After Refuse, Begin does nothing for fence 7. A retry with fence 8 may still begin.
 type Books struct {
@@ -25,7 +25,7 @@ type Books struct {
 	facts map[purchase]facts
 }
 
-// Attempt is a request that has reached the service, or the gateway's question about one.
+// Attempt is a request that has reached the service, or the gateway's outcome check for one.
 type Attempt struct {
 	Operation, Key string
 	Fence          uint64 // higher for each later attempt
@@ -35,7 +35,7 @@ type Attempt struct {
 // Row is what is known of an operation: all attempts that have the same Onced-Operation.
 type Row struct {
 	Open    bool // the work has begun
-	Status  int  // the processor's answer; 0 until it was asked
+	Status  int  // the provider's response; 0 until it was asked
 	Receipt string
 
 	refusedFence uint64 // attempts up to this fence may not begin the work
@@ -44,7 +44,7 @@ type Row struct {
 }
 
 // facts are what really happened to an order (a purchase), under all of its keys. The test compares
-// them with the answers that its customer got.
+// them with the responses that its customer got.
 type facts struct {
 	begun             []string // keys whose work began
 	charges, bookings []string // receipts
@@ -61,7 +61,7 @@ func (b *Books) transact(a Attempt, result *Row, do func(*Row, *facts)) error {
 		b.rows[a.Operation] = new(Row)
 	}
 	row := b.rows[a.Operation]
-	if !row.Open { // once the work has begun, keep its purchase: the gateway's question names none
+	if !row.Open { // once the work has begun, keep its purchase: the gateway's outcome check names none
 		row.purchase = a.Purchase
 	}
 	f := b.facts[row.purchase]
@@ -84,11 +84,11 @@ func (b *Books) Refuse(a Attempt, result *Row) error {
 	return b.transact(a, result, func(row *Row, _ *facts) { row.refusedFence = max(row.refusedFence, a.Fence) })
 }
 
-// Charge charges the card, or declines it. The operation is the processor's idempotency key.
+// Charge charges the card, or declines it. The operation is the provider's idempotency key.
 func (b *Books) Charge(a Attempt, result *Row) error {
 	return b.transact(a, result, func(row *Row, f *facts) {
 		switch {
-		case row.Status != 0: // a repeated call gets the first answer
+		case row.Status != 0: // a repeated call gets the first response
 		case withPercent(5): // 5% of the charges are declined, at random
 			row.Status = http.StatusPaymentRequired
 		default:

@@ -13,13 +13,13 @@ import (
 )
 
 // customer is a customer of the OAuth shop (oauth.go), and buys one order after another. All customers
-// number their orders alike, so they use the same keys. request.go lists the answers that they can
+// number their orders alike, so they use the same keys. request.go lists the responses that they can
 // get, such as sold and declined.
 //
 // The shop has two variants. In the settled one (oauth.settled), the service says what became of a lost
-// answer, keys can be cancelled, and the cluster is sometimes restored from an older backup.
+// response, keys can be cancelled, and the cluster is sometimes restored from an older backup.
 //
-// An order goes to one of two paths. After a lost answer, /charges blocks its key, while /retried lets
+// An order goes to one of two paths. After a lost response, /charges blocks its key, while /retried lets
 // the next try run. The forger is a stranger who pretends to be the customer (forge).
 type customer struct {
 	// The shop. The fields settled and books come from it. It embeds a site, which has restores (how many
@@ -39,11 +39,11 @@ type order struct {
 	began     time.Time
 	token     string // of its first try
 
-	finalAnswer   string // the answer with which the customer stopped; empty if there was none
-	receipts      []string
-	cancelled     []string // its earlier keys, which were cancelled
-	forgerAnswers []string // what the forger got
-	events        []string // a line for each request, for the report
+	finalResponse   string // the response with which the customer stopped; empty if there was none
+	receipts        []string
+	cancelled       []string // its earlier keys, which were cancelled
+	forgerResponses []string // what the forger got
+	events          []string // a line for each request, for the report
 }
 
 // buy places the customer's next order.
@@ -72,19 +72,19 @@ func (c *customer) buy(ctx context.Context) {
 
 func (o *order) newKey() { o.key = fmt.Sprintf("order-%d-%d", o.Order, len(o.cancelled)) }
 
-// pay sends an order until it has a final answer. In the settled shop, the customer sometimes cancels the
-// key between two tries. In the other shop, a final answer may never come: the key stays blocked, or
+// pay sends an order until it has a final response. In the settled shop, the customer sometimes cancels the
+// key between two tries. In the other shop, a final response may never come: the key stays blocked, or
 // refuses the renewed token. The customer then gives up after the third refusal.
 func (c *customer) pay(ctx context.Context, o *order) {
 	allow := "" // for Onced-Allow-Same: the operation of an earlier purchase that this one may repeat
 	for refusals := 0; ctx.Err() == nil; {
 		switch a := c.send(ctx, o, o.path, allow); {
 		case a.got == sold, a.got == declined, a.got == failed && o.path == "/charges": // at /retried, a 500 is not final
-			o.finalAnswer = a.got
+			o.finalResponse = a.got
 			return
 		case !c.settled && (a.got == credentialChanged || a.got == blocked):
 			if refusals++; refusals == 3 {
-				o.finalAnswer = a.got
+				o.finalResponse = a.got
 				return
 			}
 		case a.got == samePurchase && len(o.cancelled) > 0:
@@ -128,7 +128,7 @@ func (c *customer) cancel(ctx context.Context, o *order) (got string) {
 // that succeeds stays in order.cancelled, where the check at the end of the run finds it (oauth.go).
 func (c *customer) revisit(ctx context.Context) {
 	for _, o := range c.orders[max(0, len(c.orders)-3):] {
-		for try := 0; try < 20 && o.finalAnswer == sold; try++ {
+		for try := 0; try < 20 && o.finalResponse == sold; try++ {
 			if got := c.cancel(ctx, o); got == cancelled || strings.HasPrefix(got, "409") {
 				c.tally(revisited)
 				c.send(ctx, o, o.path, "")
@@ -141,7 +141,7 @@ func (c *customer) revisit(ctx context.Context) {
 
 // send makes one try with the customer's token. It renews an expired token, except one time in
 // five, as if the customer's clock were behind.
-func (c *customer) send(ctx context.Context, o *order, path, allow string) answer {
+func (c *customer) send(ctx context.Context, o *order, path, allow string) response {
 	if c.token == "" || time.Now().After(c.expires) && !withPercent(20) {
 		c.expires = time.Now().Add(tokenLife).Truncate(time.Second)
 		c.token = issueToken(c.name, c.expires, tokenSecret)
@@ -174,15 +174,15 @@ func (c *customer) forge(ctx context.Context, o *order) {
 	for _, t := range tries {
 		got := c.try(ctx, o, t.path, t.key, issueToken(c.name, time.Now().Add(tokenLife), "a guess"), "").got
 		o.events[len(o.events)-1] += " (forged)"
-		o.forgerAnswers = append(o.forgerAnswers, got)
-		if got != noAnswer {
+		o.forgerResponses = append(o.forgerResponses, got)
+		if got != noResponse {
 			c.tally(forged)
 		}
 	}
 }
 
 // try sends one request for an order, and notes it in the order's events.
-func (c *customer) try(ctx context.Context, o *order, path, key, token, allow string) answer {
+func (c *customer) try(ctx context.Context, o *order, path, key, token, allow string) response {
 	var body any = o.purchase
 	if path == protocol.CancelPath {
 		body = cancellation

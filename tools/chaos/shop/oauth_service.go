@@ -43,7 +43,7 @@ func sign(text, secret string) string {
 	return text + "." + base64URL.EncodeToString(mac.Sum(nil))
 }
 
-// authenticated calls next with the subject of a valid token. Without one it answers 401.
+// authenticated calls next with the subject of a valid token. Without one it responds with 401.
 func authenticated(next func(w http.ResponseWriter, r *http.Request, subject string)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		var c claims
@@ -86,7 +86,7 @@ func newOAuthService(backend string, settled bool) (http.Handler, error) {
 }
 
 // charge begins the work, charges the card and books the charge. At random it is busy, fails after
-// the charge, or answers too late.
+// the charge, or responds too late.
 //
 // Each step is a call of Books (oauth_books.go), and takes effect once for an operation, however often
 // it is called. It returns the operation's row, whose Open says that the work has begun.
@@ -123,7 +123,7 @@ func (s *oauthService) charge(w http.ResponseWriter, r *http.Request, subject st
 	_, _ = io.WriteString(w, row.Receipt)
 }
 
-// outcome tells the gateway what became of an attempt whose answer was lost (the setting settle).
+// outcome tells the gateway what became of an attempt whose response was lost (the setting settle).
 // If the work has not begun, it makes sure that this attempt never does. Otherwise it finishes it.
 func (s *oauthService) outcome(w http.ResponseWriter, r *http.Request) {
 	attempt := attemptOf(r)
@@ -143,7 +143,7 @@ func attemptOf(r *http.Request) Attempt {
 	return Attempt{Operation: r.Header.Get("Onced-Operation"), Fence: fence, Key: r.Header.Get("Idempotency-Key")}
 }
 
-// call calls a method of Books. If that fails, the request gets no answer.
+// call calls a method of Books. If that fails, the request gets no response.
 func (s *oauthService) call(method string, attempt Attempt) (row Row) {
 	if err := s.books.Call("Books."+method, attempt, &row); err != nil {
 		panic(err)

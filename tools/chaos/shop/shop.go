@@ -1,7 +1,7 @@
 //go:build linux
 
 // Package shop has customers buy from a service behind two gateways, while nodes, gateways and the
-// service are killed and paused. The card processor is in this process, and knows every charge. At
+// service are killed and paused. The payment provider is in this process, and knows every charge. At
 // the end, the charges are compared with what the customers were told.
 //
 // There are three shops, each with a cluster of its own:
@@ -44,7 +44,7 @@ const (
 	// lateWithin is the time in which a request that is still on its way reaches the service.
 	lateWithin = 8 * time.Second
 	// overtime is how much longer a shop stays open while plan.mustHappen is not fulfilled. It also
-	// bounds the wait for the last answers after closing, and for a process to listen.
+	// bounds the wait for the last responses after closing, and for a process to listen.
 	overtime = time.Minute
 )
 
@@ -63,13 +63,13 @@ type plan struct {
 	customers int
 	// buy has customer i make one purchase. It gives up when ctx ends.
 	buy func(ctx context.Context, i int)
-	// judge returns a summary, and describes each purchase that went wrong.
-	judge func() (summary string, wrong []string)
+	// audit returns a summary, and describes each purchase that went wrong.
+	audit func() (summary string, wrong []string)
 	// mustHappen says how often some events (site.tally) must happen at least. With fewer, the run
 	// has shown nothing.
 	mustHappen map[string]int
 
-	backend     http.Handler  // what outlives the service, such as the card processor
+	backend     http.Handler  // what outlives the service, such as the payment provider
 	settings    string        // of the gateways, in YAML
 	serviceDown time.Duration // how long the service stays killed or paused at most
 	restores    bool          // whether the cluster is restored from backups during the run
@@ -168,7 +168,7 @@ func (s *site) missing(p plan) string {
 
 // report prints what happened, and returns the verdict.
 func (s *site) report(p plan, out io.Writer) error {
-	summary, wrong := p.judge()
+	summary, wrong := p.audit()
 	fmt.Fprintf(out, "%s: %s\n", s.Name, summary)
 	for _, what := range slices.Sorted(maps.Keys(s.count)) {
 		fmt.Fprintf(out, "%7d %s\n", s.count[what], what)

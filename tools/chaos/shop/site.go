@@ -138,7 +138,7 @@ const restored = "the cluster restored from a backup"
 //
 // The first quarter of a run has no restore, so that it tests how the cluster alone decides whether
 // a customer may cancel a key. After a restore, a key without a record may have run. So the service
-// is asked about every cancellation, and its answers would hide a wrong decision of the cluster.
+// is asked about every cancellation, and its responses would hide a wrong decision of the cluster.
 func (s *site) restoreOften(ctx, whileOpen context.Context) error {
 	var backups []string
 	sleep(whileOpen, s.Length/4)

@@ -1,5 +1,5 @@
 // This file is how simulated clients reach a node. They call its HTTP handler directly, without a
-// network. If the node dies before its answer is complete, the client gets none.
+// network. If the node dies before its response is complete, the client gets none.
 
 package simulation
 
@@ -20,8 +20,8 @@ import (
 	"github.com/onced/onced/internal/protocol"
 )
 
-// answer is what a client received.
-type answer struct {
+// response is what a client received.
+type response struct {
 	status   int
 	header   http.Header
 	body     []byte
@@ -30,7 +30,7 @@ type answer struct {
 	flagged  bool // see process.flagged
 }
 
-// recorder is an http.ResponseWriter that keeps the answer.
+// recorder is an http.ResponseWriter that keeps the response.
 type recorder struct {
 	status int
 	header http.Header
@@ -102,8 +102,8 @@ func keyPath(key, verb string) string {
 }
 
 // send sends r to the node on the simulated host h, by calling its HTTP handler. It returns nil if
-// no node is up, if it dies before it has answered, or if the client times out.
-func (w *world) send(h *host, r request) *answer {
+// no node is up, if it dies before it has responded, or if the client times out.
+func (w *world) send(h *host, r request) *response {
 	proc := h.up()
 	if proc == nil {
 		return nil
@@ -143,16 +143,16 @@ func (w *world) send(h *host, r request) *answer {
 	case <-ctx.Done():
 		return nil
 	}
-	if isClosed(proc.dead) || aborted { // the answer would not have left the node
+	if isClosed(proc.dead) || aborted { // the response would not have left the node
 		return nil
 	}
-	a := w.parseAnswer(rec)
+	a := w.parseResponse(rec)
 	a.flagged = proc.flagged
 	return a
 }
 
-func (w *world) parseAnswer(rec *recorder) *answer {
-	a := &answer{status: rec.status, header: rec.header, body: rec.body.Bytes(), replayed: rec.header.Get("Idempotent-Replayed") == "true"}
+func (w *world) parseResponse(rec *recorder) *response {
+	a := &response{status: rec.status, header: rec.header, body: rec.body.Bytes(), replayed: rec.header.Get("Idempotent-Replayed") == "true"}
 	if strings.HasPrefix(a.header.Get("Content-Type"), "application/problem+json") {
 		var problem struct {
 			Type string `json:"type"`
@@ -203,9 +203,9 @@ func (r *record) refusedFor() string {
 	return refusal.Operation
 }
 
-func (w *world) parseRecord(a *answer) (r record) {
+func (w *world) parseRecord(a *response) (r record) {
 	if err := json.Unmarshal(a.body, &r); err != nil {
-		w.violate("an answer is not JSON: %s", a.body)
+		w.violate("a response is not JSON: %s", a.body)
 	}
 	return r
 }

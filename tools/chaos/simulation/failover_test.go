@@ -132,7 +132,7 @@ func TestALeaderIsReplacedAsSoonAsItIsKnownToBeDead(t *testing.T) {
 				w.violate("%v", err)
 			}
 		}},
-		{"killed, and another of five is cut off", 5, 50 * time.Millisecond, 150 * time.Millisecond, func(w *world, leader *host) {
+		{"killed, and another of five is partitioned", 5, 50 * time.Millisecond, 150 * time.Millisecond, func(w *world, leader *host) {
 			for _, h := range w.all() {
 				if h != leader {
 					w.net.add(&rule{from: h.name, cut: true}, &rule{to: h.name, cut: true})

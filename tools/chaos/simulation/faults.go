@@ -275,7 +275,7 @@ var nodeFaults = []kind{
 		ctx, cancel := context.WithTimeout(context.Background(), 2*time.Second)
 		defer cancel()
 		if p := h.up(); p != nil {
-			_ = p.node.Transfer(ctx, "") // a leader that is cut off cannot transfer
+			_ = p.node.Transfer(ctx, "") // a partitioned leader cannot transfer
 		}
 		if f.Target = l.raftChecks.leading(); f.Target != before {
 			f.noteEffect()

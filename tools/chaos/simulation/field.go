@@ -1,6 +1,6 @@
 // This file has the unique fields of a run. "email" is unique from the start, often by the flag of only one node.
 // An operator adds history.LateField while the faults go on, and may remove it and add it again. Meanwhile, clients
-// book seats, search for them and delete their bookings. Package check judges the responses.
+// book seats, search for them and delete their bookings. Package check verifies the responses.
 
 package simulation
 
@@ -191,7 +191,7 @@ func (c *client) book(key string) (created *call) {
 		if created = c.do(&call{verb: "create", key: key, variant: "a", seats: wanted}, r); created.decided() || isClosed(c.stop) {
 			break
 		}
-		if created.answer != nil && strings.Contains(string(created.answer.body), history.LateField) {
+		if created.response != nil && strings.Contains(string(created.response.body), history.LateField) {
 			c.reach("create-held")
 		}
 		c.pause(5*time.Millisecond, 50*time.Millisecond)

@@ -59,7 +59,7 @@ func (h handicap) createLimit() time.Duration {
 // may first have to time out. Messages that double from 64 entries then take 6 syncs and round trips, and 14 more are allowed for
 // a new term, a snapshot and the commit. With 64 entries in each message, it would take 63.
 func (h handicap) catchUpLimit() time.Duration {
-	return answerTimeout + 20*(h.sync+h.roundTrip)
+	return responseTimeout + 20*(h.sync+h.roundTrip)
 }
 
 // mostElections is how many elections a quorum gets. Each can end in a split vote, so any limit is exceeded by

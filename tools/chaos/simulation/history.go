@@ -1,5 +1,5 @@
 // This file converts the calls of a simulated run into a history, the format in which runs with
-// real processes are recorded too. So package check can judge both.
+// real processes are recorded too. So package check can read both.
 
 package simulation
 
@@ -17,16 +17,16 @@ import (
 )
 
 // keySteps bounds the search for a linearization: an order of the calls on one key that explains
-// all answers. The search can take very long if many calls have no answer. If it is given up, the
-// key is still judged by the rules, which need no search. A limit in seconds would give another
+// all responses. The search can take very long if many calls have no response. If it is given up, the
+// key is still checked by the rules, which need no search. A limit in seconds would give another
 // result on another machine.
 const keySteps = 60_000
 
-// Check judges the history of a run by the rules and the model of package check, which
+// Check verifies the history of a run by the rules and the model of package check, which
 // know nothing of the simulation. The verdict depends on the history alone, not on the
 // speed of the machine.
 func Check(ctx context.Context, r *Report) {
-	verdict := check.Judge(ctx, r.History, check.Options{
+	verdict := check.History(ctx, r.History, check.Options{
 		Margin: history.Span(r.Margin), KeyTimeout: 24 * time.Hour, KeySteps: keySteps, MinCalls: 1,
 	})
 	r.Keys, r.Undecided = verdict.Keys, verdict.Undecided
@@ -50,7 +50,7 @@ func Check(ctx context.Context, r *Report) {
 // still, when one host's clock is slow while another host is absent (see timeMayStandStill). It jumps
 // ahead afterwards, and that ends leases early. So the longest such stop is added. For example:
 //
-//	 8 s           a client begins the last write that is answered before the faults
+//	 8 s           a client begins the last write that gets a response before the faults
 //	10 s to 20 s   the clock of n2 is slow
 //	15 s to 25 s   n3 is down
 //
@@ -67,12 +67,12 @@ func (w *world) margin() time.Duration {
 	return earlyMargin + longestStop
 }
 
-// lastWriteBefore returns when the last write began that was answered before t. Only log entries
+// lastWriteBefore returns when the last write began that got a response before t. Only log entries
 // advance cluster time. So if it stood still at t, it may have done so since that write.
 func (w *world) lastWriteBefore(t time.Duration) time.Duration {
 	since := time.Duration(0)
 	for _, c := range w.calls {
-		if c.end < t && c.ok() && (c.answer.status == 201 || c.verb == "complete") { // only calls that certainly wrote an entry
+		if c.end < t && c.ok() && (c.response.status == 201 || c.verb == "complete") { // only calls that certainly wrote an entry
 			since = max(since, c.begin)
 		}
 	}
@@ -92,8 +92,8 @@ func (w *world) history() *history.History {
 }
 
 // effect returns the work that a client did under the granted claim c. id is that of the call.
-// The work begins when the claim is answered. Its end is not recorded, so End is Never. The result is
-// Broken (no complete answer), unless the client meant to complete or to release the claim.
+// The work begins when the claim gets a response. Its end is not recorded, so End is Never. The result is
+// Broken (no complete response), unless the client meant to complete or to release the claim.
 func (c *call) effect(id uint64) *history.Effect {
 	e := &history.Effect{
 		Call: id, Where: "worker", Key: c.key, Policy: c.policy(), Fence: c.record.Fence, Attempt: c.record.Attempt,
@@ -101,7 +101,7 @@ func (c *call) effect(id uint64) *history.Effect {
 	}
 	switch c.workEnd {
 	case "complete":
-		e.Result = history.Answered
+		e.Result = history.Responded
 	case "release":
 		e.Result = history.Declined
 	}
@@ -130,8 +130,8 @@ var historyKinds = map[string]history.Kind{
 	"search": history.Search, "add-field": history.AddField, "remove-field": history.RemoveField, "duplicates": history.Duplicates,
 }
 
-// history converts c, and its answer if it has one. c.answer is the HTTP answer, and c.record its
-// decoded body. The fields of history.Call and history.Answer are explained where they are declared.
+// history converts c, and its response if it has one. c.response is the HTTP response, and c.record its
+// decoded body. The fields of history.Call and history.Response are explained where they are declared.
 func (c *call) history(id uint64) *history.Call {
 	out := &history.Call{
 		ID: id, Client: c.client, Node: c.node, Kind: historyKinds[c.verb], Key: c.key, Fingerprint: c.variant, AttemptID: c.attempt,
@@ -145,30 +145,30 @@ func (c *call) history(id uint64) *history.Call {
 	case "create":
 		out.TTL = history.Span(longTTL)
 	}
-	if c.answer == nil {
+	if c.response == nil {
 		out.End = history.Never
 		return out
 	}
-	out.Answer = &history.Answer{
-		Status: c.answer.status, Problem: c.answer.problem, Replayed: c.answer.replayed, Fence: c.record.Fence,
+	out.Response = &history.Response{
+		Status: c.response.status, Problem: c.response.problem, Replayed: c.response.replayed, Fence: c.record.Fence,
 		Attempt: c.record.Attempt, State: c.record.State, Repeated: c.record.Repeated, Operation: c.record.refusedFor(),
 		Resource: c.page.Resource, Page: c.page.Page,
 	}
-	out.Flagged = c.answer.flagged
+	out.Flagged = c.response.flagged
 	if c.record.Response != nil {
-		out.Answer.Digest = digest(c.record.Response.Body)
+		out.Response.Digest = digest(c.record.Response.Body)
 	}
 	if c.verb == "resource" && c.ok() { // it has the body of the 201
-		out.Answer.Digest = digest("201" + string(c.answer.body))
+		out.Response.Digest = digest("201" + string(c.response.body))
 	}
 	if c.verb == "create" && (c.ok() || c.is("duplicate-resource")) {
-		out.Answer.Digest = digest(fmt.Sprint(c.answer.status) + string(c.answer.body))
+		out.Response.Digest = digest(fmt.Sprint(c.response.status) + string(c.response.body))
 		var resource struct {
 			ID         string `json:"id"`          // of a new resource
 			ExistingID string `json:"resource_id"` // instead, for a duplicate
 		}
-		if json.Unmarshal(c.answer.body, &resource) == nil {
-			out.Answer.Resource = resource.ID + resource.ExistingID
+		if json.Unmarshal(c.response.body, &resource) == nil {
+			out.Response.Resource = resource.ID + resource.ExistingID
 		}
 	}
 	return out

@@ -51,7 +51,7 @@ const mostLag = 4000
 
 const (
 	// snapshotOutage outlasts a leader's first messages to a lost node.
-	snapshotOutage = answerTimeout + time.Second
+	snapshotOutage = responseTimeout + time.Second
 	// maxBackoff is Raft's longest pause after messages have failed.
 	maxBackoff = 10240 * time.Millisecond
 )

@@ -17,25 +17,25 @@ type Plant string
 const (
 	// LyingDisk: the log reports syncs that did not happen.
 	LyingDisk Plant = "lying-disk"
-	// EarlyAnswer: a completion is answered before it is committed.
-	EarlyAnswer Plant = "early-answer"
+	// EarlyResponse: a completion is acknowledged before it is committed.
+	EarlyResponse Plant = "early-answer"
 	// AnyFence: a completion is accepted even with the fence (the number) of an older claim.
 	AnyFence Plant = "any-fence"
 	// NewIdentity: a repeated create runs again instead of being replayed.
 	NewIdentity Plant = "new-identity"
 	// ShortLease: a lease lasts half of its time.
 	ShortLease Plant = "short-lease"
-	// StaleRead: a consistent read is answered from local state.
+	// StaleRead: a consistent read is served from local state.
 	StaleRead Plant = "stale-read"
 )
 
 // Plants are all bugs.
-var Plants = []Plant{LyingDisk, EarlyAnswer, AnyFence, NewIdentity, ShortLease, StaleRead}
+var Plants = []Plant{LyingDisk, EarlyResponse, AnyFence, NewIdentity, ShortLease, StaleRead}
 
 // wrap puts the bug between the HTTP handlers and the node. LyingDisk is in the disk instead.
 func (p Plant) wrap(n *cluster.Node) api.Cluster {
 	switch p {
-	case EarlyAnswer, AnyFence, StaleRead:
+	case EarlyResponse, AnyFence, StaleRead:
 		return buggyWrites{n, p}
 	case NewIdentity, ShortLease:
 		return buggyBegin{n, p}
@@ -43,7 +43,7 @@ func (p Plant) wrap(n *cluster.Node) api.Cluster {
 	return n
 }
 
-// buggyWrites is a node with the bug EarlyAnswer, AnyFence or StaleRead.
+// buggyWrites is a node with the bug EarlyResponse, AnyFence or StaleRead.
 type buggyWrites struct {
 	*cluster.Node
 	bug Plant
@@ -58,9 +58,9 @@ func (b buggyWrites) Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome,
 	switch {
 	case b.bug == AnyFence && c.Kind == fsm.Kind_COMPLETE:
 		c.Fence = rec.Fence
-	case b.bug == EarlyAnswer && c.Kind == fsm.Kind_COMPLETE && c.Fence == rec.Fence && rec.State == fsm.State_CLAIMED:
+	case b.bug == EarlyResponse && c.Kind == fsm.Kind_COMPLETE && c.Fence == rec.Fence && rec.State == fsm.State_CLAIMED:
 		rec.State, rec.Response, rec.CompletedAt = fsm.State_COMPLETED, c.Response, rec.CreatedAt
-		// Answer as if it were committed, and commit in the background.
+		// Respond as if it were committed, and commit in the background.
 		later := context.WithoutCancel(ctx)
 		go func() { _, _ = b.Node.Propose(later, c) }()
 		return &fsm.Outcome{Code: fsm.Code_OK, Record: rec}, nil

@@ -142,18 +142,18 @@ func (l *lane) takePlace(place int, old *host) {
 
 const adminTimeout = 40 * time.Second
 
-// admin sends an operator's request to the hosts in turn, until one answers with a status in
+// admin sends an operator's request to the hosts in turn, until one responds with a status in
 // success. After adminTimeout it reports a violation.
 func (l *lane) admin(what string, hosts []*host, r request, success ...int) {
-	lastAnswer := ""
+	lastResponse := ""
 	for startedAt, i := time.Now(), 0; time.Since(startedAt) < adminTimeout; i++ {
 		if a := l.send(hosts[i%len(hosts)], r); a != nil {
 			if slices.Contains(success, a.status) {
 				return
 			}
-			lastAnswer = fmt.Sprintf("%d %s", a.status, a.body)
+			lastResponse = fmt.Sprintf("%d %s", a.status, a.body)
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
-	l.violate("%s: not done in %v: %s", what, adminTimeout, lastAnswer)
+	l.violate("%s: not done in %v: %s", what, adminTimeout, lastResponse)
 }

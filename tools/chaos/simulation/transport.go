@@ -50,8 +50,8 @@ type raftTransport struct {
 }
 
 const (
-	// answerTimeout is the timeout of raft's own transport.
-	answerTimeout = 5 * time.Second
+	// responseTimeout is the timeout of raft's own transport.
+	responseTimeout = 5 * time.Second
 	// minLossDelay and maxLossDelay bound the time until the sender learns that a message
 	// was lost.
 	minLossDelay, maxLossDelay = 5 * time.Millisecond, 800 * time.Millisecond
@@ -102,7 +102,7 @@ func (t *raftTransport) connect(target raft.ServerAddress) (net.Conn, error) {
 	if isOpen {
 		return open, nil
 	}
-	c, err := t.layer.Dial(target, answerTimeout)
+	c, err := t.layer.Dial(target, responseTimeout)
 	if err != nil {
 		return nil, err
 	}
@@ -139,7 +139,7 @@ func (t *raftTransport) wait(d time.Duration) bool {
 	}
 }
 
-// call sends request and returns the answer. snapshot is the data of an InstallSnapshot, or nil.
+// call sends request and returns the response. snapshot is the data of an InstallSnapshot, or nil.
 func (t *raftTransport) call(id raft.ServerID, addr raft.ServerAddress, request any, snapshot []byte) (any, error) {
 	c, err := t.connect(addr)
 	if err != nil {
@@ -168,22 +168,22 @@ func (t *raftTransport) call(id raft.ServerID, addr raft.ServerAddress, request 
 			_, _ = t.deliver(id, target, request, nil, false)
 		})
 	}
-	answer, err := t.deliver(id, target, request, snapshot, requestFate.spoilt)
+	response, err := t.deliver(id, target, request, snapshot, requestFate.spoilt)
 	if err != nil {
 		return nil, err
 	}
-	answerFate := t.net.fate(to, t.host.name)
-	if !t.wait(answerFate.delay) {
+	responseFate := t.net.fate(to, t.host.name)
+	if !t.wait(responseFate.delay) {
 		return nil, errClosed
 	}
-	if answerFate.lost {
+	if responseFate.lost {
 		t.wait(t.net.dice.between(minLossDelay, maxLossDelay))
 		return nil, errLost
 	}
-	return answer, nil
+	return response, nil
 }
 
-// deliver gives request to the node at target, and returns its answer.
+// deliver gives request to the node at target, and returns its response.
 func (t *raftTransport) deliver(id raft.ServerID, target *port, request any, snapshot []byte, spoil bool) (any, error) {
 	targetPort := t.net.port(target.addr) // the host may have restarted
 	if targetPort == nil || targetPort.host != target.host || isClosed(t.port.dead) {
@@ -198,12 +198,12 @@ func (t *raftTransport) deliver(id raft.ServerID, target *port, request any, sna
 	if receiver.host.id != string(id) {
 		t.host.world.violate("%s gets a message of %s for %s", receiver.host.id, t.host.id, id)
 	}
-	answers := make(chan raft.RPCResponse, 1)
-	rpc := raft.RPC{Command: t.copyRequest(request, targetPort.host, spoil), RespChan: answers}
+	responses := make(chan raft.RPCResponse, 1)
+	rpc := raft.RPC{Command: t.copyRequest(request, targetPort.host, spoil), RespChan: responses}
 	if snapshot != nil {
 		rpc.Reader = bytes.NewReader(snapshot)
 	}
-	timeout := time.NewTimer(answerTimeout)
+	timeout := time.NewTimer(responseTimeout)
 	defer timeout.Stop()
 	select {
 	case receiver.calls <- rpc:
@@ -221,7 +221,7 @@ func (t *raftTransport) deliver(id raft.ServerID, target *port, request any, sna
 		return nil, errLost
 	}
 	select {
-	case a := <-answers:
+	case a := <-responses:
 		if isClosed(targetPort.dead) {
 			return nil, errReset // the decisions of a dead process do not leave it
 		}
@@ -260,14 +260,14 @@ func (t *raftTransport) copyRequest(request any, to string, spoil bool) any {
 	return &c
 }
 
-// copyAnswer copies the answer of a call to into.
-func copyAnswer[T any](into *T, answer any, err error) error {
+// copyResponse copies the response of a call to into.
+func copyResponse[T any](into *T, response any, err error) error {
 	if err != nil {
 		return err
 	}
-	a, ok := answer.(*T)
+	a, ok := response.(*T)
 	if !ok || a == nil {
-		return fmt.Errorf("answer is %T", answer)
+		return fmt.Errorf("response is %T", response)
 	}
 	*into = *a
 	return nil
@@ -275,26 +275,26 @@ func copyAnswer[T any](into *T, answer any, err error) error {
 
 // AppendEntries implements raft.Transport.
 func (t *raftTransport) AppendEntries(id raft.ServerID, target raft.ServerAddress, args *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
-	answer, err := t.call(id, target, args, nil)
-	return copyAnswer(resp, answer, err)
+	response, err := t.call(id, target, args, nil)
+	return copyResponse(resp, response, err)
 }
 
 // RequestVote implements raft.Transport.
 func (t *raftTransport) RequestVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestVoteRequest, resp *raft.RequestVoteResponse) error {
-	answer, err := t.call(id, target, args, nil)
-	return copyAnswer(resp, answer, err)
+	response, err := t.call(id, target, args, nil)
+	return copyResponse(resp, response, err)
 }
 
 // RequestPreVote implements raft.WithPreVote.
 func (t *raftTransport) RequestPreVote(id raft.ServerID, target raft.ServerAddress, args *raft.RequestPreVoteRequest, resp *raft.RequestPreVoteResponse) error {
-	answer, err := t.call(id, target, args, nil)
-	return copyAnswer(resp, answer, err)
+	response, err := t.call(id, target, args, nil)
+	return copyResponse(resp, response, err)
 }
 
 // TimeoutNow implements raft.Transport.
 func (t *raftTransport) TimeoutNow(id raft.ServerID, target raft.ServerAddress, args *raft.TimeoutNowRequest, resp *raft.TimeoutNowResponse) error {
-	answer, err := t.call(id, target, args, nil)
-	return copyAnswer(resp, answer, err)
+	response, err := t.call(id, target, args, nil)
+	return copyResponse(resp, response, err)
 }
 
 // InstallSnapshot implements raft.Transport.
@@ -303,8 +303,8 @@ func (t *raftTransport) InstallSnapshot(id raft.ServerID, target raft.ServerAddr
 	if err != nil {
 		return err
 	}
-	answer, err := t.call(id, target, args, snapshot)
-	return copyAnswer(resp, answer, err)
+	response, err := t.call(id, target, args, snapshot)
+	return copyResponse(resp, response, err)
 }
 
 // Consumer implements raft.Transport.

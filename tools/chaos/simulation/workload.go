@@ -24,7 +24,7 @@ import (
 	"github.com/onced/onced/tools/chaos/history"
 )
 
-// call is one call of a client, with its answer. Only the fields that its verb needs are set.
+// call is one call of a client, with its response. Only the fields that its verb needs are set.
 type call struct {
 	client int
 	node   string
@@ -45,24 +45,24 @@ type call struct {
 	resource        string   // the id to delete or read
 
 	begin, end time.Duration
-	answer     *answer        // nil if there was none
-	record     record         // if the Key API answered with 2xx
-	page       history.Answer // Resource and Page, if a call about the late field got 2xx
-	workEnd    string         // how its worker meant to end a granted claim: a verb or "nothing"; otherwise ""
+	response   *response        // nil if there was none
+	record     record           // if the Key API responded with 2xx
+	page       history.Response // Resource and Page, if a call about the late field got 2xx
+	workEnd    string           // how its worker meant to end a granted claim: a verb or "nothing"; otherwise ""
 }
 
-func (c *call) ok() bool { return c.answer != nil && c.answer.status/100 == 2 }
+func (c *call) ok() bool { return c.response != nil && c.response.status/100 == 2 }
 
 // granted reports whether c is a claim that was granted.
 func (c *call) granted() bool {
-	return c.verb == "claim" && c.ok() && c.answer.status == http.StatusCreated
+	return c.verb == "claim" && c.ok() && c.response.status == http.StatusCreated
 }
 
-// decided reports whether c has an answer, and one that is no reason to retry.
-func (c *call) decided() bool { return c.answer != nil && !c.is("unavailable") }
+// decided reports whether c has a response, and one that is no reason to retry.
+func (c *call) decided() bool { return c.response != nil && !c.is("unavailable") }
 
-// is reports whether the answer is the error of this type.
-func (c *call) is(problem string) bool { return c.answer != nil && c.answer.problem == problem }
+// is reports whether the response is the error of this type.
+func (c *call) is(problem string) bool { return c.response != nil && c.response.problem == problem }
 
 func (c *call) String() string {
 	s := fmt.Sprintf("c%d %s %s %s", c.client, c.node, c.verb, c.key)
@@ -80,12 +80,12 @@ func (c *call) String() string {
 	}
 	s += fmt.Sprintf(" since %.6f:", c.begin.Seconds())
 	switch {
-	case c.answer == nil:
-		return s + " no answer"
-	case c.answer.problem != "":
-		return s + " " + strconv.Itoa(c.answer.status) + " " + c.answer.problem
+	case c.response == nil:
+		return s + " no response"
+	case c.response.problem != "":
+		return s + " " + strconv.Itoa(c.response.status) + " " + c.response.problem
 	}
-	s += " " + strconv.Itoa(c.answer.status)
+	s += " " + strconv.Itoa(c.response.status)
 	if c.record.Fence != 0 {
 		s += fmt.Sprintf(" %s fence %d", c.record.State, c.record.Fence)
 	}
@@ -93,7 +93,7 @@ func (c *call) String() string {
 		s += " " + brief(c.record.Response.Body)
 	}
 	if c.verb == "create" || c.key == history.LateField {
-		s += " " + strings.TrimSpace(string(c.answer.body))
+		s += " " + strings.TrimSpace(string(c.response.body))
 	}
 	return s
 }
@@ -153,16 +153,16 @@ func (c *client) do(call *call, r request) *call { return c.doAt(c.anyHost(), ca
 func (c *client) doAt(h *host, call *call, r request) *call {
 	call.client, call.node = c.id, h.name
 	call.begin = c.sinceStart(time.Now())
-	call.answer = c.send(h, r)
+	call.response = c.send(h, r)
 	call.end = c.sinceStart(time.Now())
 	switch {
 	case !call.ok():
 	case call.key == history.LateField:
-		if err := call.page.ReadPage(historyKinds[call.verb], call.answer.body); err != nil {
+		if err := call.page.ReadPage(historyKinds[call.verb], call.response.body); err != nil {
 			c.violate("%v: %v", call, err)
 		}
-	case call.verb != "create" && call.verb != "resource" && len(call.answer.body) > 0:
-		call.record = c.parseRecord(call.answer)
+	case call.verb != "create" && call.verb != "resource" && len(call.response.body) > 0:
+		call.record = c.parseRecord(call.response)
 	}
 	c.trace.add("%v", call)
 	c.mu.Lock()
@@ -244,7 +244,7 @@ func createRequest(key, variant, unique string) request {
 // useResource sometimes deletes the resource that a create has returned, and sometimes reads it. A
 // client that reads back does not delete, and always reads.
 func (c *client) useResource(created *call) {
-	path := created.answer.header.Get("Location")
+	path := created.response.header.Get("Location")
 	id := strings.TrimPrefix(path, "/resources/")
 	if c.id != readBackClient && c.dice.happens(0.15) {
 		c.delete(created)
@@ -256,7 +256,7 @@ func (c *client) useResource(created *call) {
 
 // delete deletes the resource that a create has returned. A third of the deletes also erase the create's response.
 func (c *client) delete(created *call) *call {
-	path := created.answer.header.Get("Location")
+	path := created.response.header.Get("Location")
 	deleted := &call{verb: "delete", key: created.key, resource: strings.TrimPrefix(path, "/resources/")}
 	if c.dice.happens(1.0 / 3) {
 		deleted.verb, path = "erase", path+"?erase=true"
@@ -292,7 +292,7 @@ func (c *client) claimAndWork(n int64) {
 		r.prefer = "wait=2"
 	}
 	got := c.do(claim, r)
-	if got.answer == nil && claim.attempt != "" {
+	if got.response == nil && claim.attempt != "" {
 		again := *claim
 		got = c.do(&again, r) // the same attempt, often at another node
 	}
@@ -402,7 +402,7 @@ func (c *client) complete(claim *call) {
 }
 
 // settle acts as a gateway that asks the service what became of an abandoned claim. It
-// notes the answer, and then completes or releases the claim by the fence that it read.
+// notes the response, and then completes or releases the claim by the fence that it read.
 // Others may do the same at the same time.
 func (c *client) settle(n int64) {
 	lease, ttl, _ := keySettings(n)
@@ -463,7 +463,7 @@ func (w *world) readBack() {
 		_, ttl, _ := keySettings(n)
 		get := reader.do(&call{verb: "get", key: key, ttl: ttl}, request{method: http.MethodGet, path: keyPath(key, "")})
 		if !get.decided() {
-			w.violate("with all well again %s does not answer for %s", get.node, key)
+			w.violate("with all well again %s does not respond for %s", get.node, key)
 			return
 		}
 		reader.create(n)

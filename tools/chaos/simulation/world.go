@@ -1,7 +1,7 @@
 // Package simulation runs a whole cluster in one process and in simulated time, over a simulated
 // network, disks and clocks. The code under test is the product's own, from the HTTP handlers to
 // the state machine. Clients call the nodes while faults are injected. Then all faults end, and Run
-// checks the answers and the states of the nodes. Last, a quorum must serve during faults that do not end (lasting.go).
+// checks the responses and the states of the nodes. Last, a quorum must serve during faults that do not end (lasting.go).
 //
 // A seed decides which faults come when. Compiled to WebAssembly (wasip1), the same seed gives the
 // same run, bit for bit, so that a failure can be repeated.
@@ -39,7 +39,7 @@ const (
 	maxFaultDelay = 300 * time.Millisecond
 )
 
-// Run runs a cluster through the faults that the seed gives, and judges it. Call it in a
+// Run runs a cluster through the faults that the seed gives, and checks it. Call it in a
 // testing/synctest bubble, which provides the simulated time.
 func Run(o Options) *Report { return newWorld(o).run() }
 
@@ -60,7 +60,7 @@ func (w *world) run() *Report {
 		w.checkLastingFaults()
 	}
 	w.killAll()
-	w.judge()
+	w.checkCalls()
 	return w.report()
 }
 
@@ -96,7 +96,7 @@ type Report struct {
 	// Reached counts what else has happened in a run, such as the removal of a leader.
 	Reached map[string]int
 	Calls   int // of clients
-	Acked   int // calls answered with success
+	Acked   int // calls that succeeded
 	// Simulated is the simulated duration of the run.
 	Simulated time.Duration
 	Terms     int // raft terms that had a leader
@@ -113,12 +113,12 @@ type Report struct {
 	// have ended in it.
 	History *history.History
 	Margin  time.Duration
-	// The fields below are set by Check, which judges History with package check.
+	// The fields below are set by Check, which passes History to package check.
 
 	// Examined is how many calls and effects the rules of package check were applied to.
 	Examined int
 	// Keys counts the keys of the history. For each, Check searches for an order of its calls that
-	// explains all answers. For the Undecided ones it gave up, so that only the rules have judged them.
+	// explains all responses. For the Undecided ones it gave up, so that only the rules have checked them.
 	Keys, Undecided int
 }
 
@@ -165,7 +165,7 @@ func (t *trace) add(format string, args ...any) {
 	}
 }
 
-// world is one run: the hosts, the network, and all that is recorded to judge it.
+// world is one run: the hosts, the network, and all that is recorded to check it.
 type world struct {
 	// The nodes read these at their next start.
 	requestTimeout time.Duration // if it is not the constant
@@ -188,9 +188,9 @@ type world struct {
 	hosts        []*host // the machines; one that has lost its disk is replaced by a new one
 	hostsMade    int     // hosts so far, replaced ones included
 	faults       []*Fault
-	damagedDisks map[string]bool   // hosts whose disks were damaged: they may answer the error "internal"
+	damagedDisks map[string]bool   // hosts whose disks were damaged: they may respond with the error "internal"
 	loads        map[string][]span // when the store of each host was loading its keys
-	absences     []span            // when a node was down, cut off or being replaced
+	absences     []span            // when a node was down, partitioned or being replaced
 	slowClocks   []span            // when a clock was behind or losing time
 	violations   []string
 	excused      int // see Report.Excused

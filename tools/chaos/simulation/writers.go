@@ -10,7 +10,7 @@ import (
 )
 
 // writers are the clients during lasting faults, one at each host. Each create has a new key, because a node
-// replays an old one without a quorum. Their calls are judged with those of the other clients.
+// replays an old one without a quorum. Their calls are checked with those of the other clients.
 type writers struct {
 	*world
 	dice  *dice
@@ -75,7 +75,7 @@ func (ws *writers) requireCreates(limit time.Duration, during func()) {
 	<-over
 }
 
-// readBack repeats each acknowledged create at any node, also at those that were lost. judge compares the responses.
+// readBack repeats each acknowledged create at any node, also at those that were lost. checkCalls compares the responses.
 func (ws *writers) readBack() {
 	ws.mu.Lock()
 	calls := slices.Clone(ws.calls)

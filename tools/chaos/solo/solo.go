@@ -1,4 +1,4 @@
-// Package solo quickly records a real history of calls and answers, without faults. It runs one
+// Package solo quickly records a real history of calls and responses, without faults. It runs one
 // node in this process, with its API and gateway on sockets, under the clients of package load.
 package solo
 

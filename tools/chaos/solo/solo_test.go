@@ -21,7 +21,7 @@ func TestRealHistoryIsValid(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	v := check.Judge(t.Context(), h, check.Options{MinCalls: 200})
+	v := check.History(t.Context(), h, check.Options{MinCalls: 200})
 	for _, f := range v.Findings {
 		t.Errorf("%s %v: %s", f.Rule, f.Key, f.What)
 		for _, c := range f.Calls {
@@ -40,12 +40,12 @@ func TestRealHistoryIsValid(t *testing.T) {
 			t.Errorf("the rule %s looked at nothing", r.Name)
 		}
 	}
-	t.Logf("%+v, %d keys, judged in %v", v.Calls, v.Keys, v.Took)
+	t.Logf("%+v, %d keys, checked in %v", v.Calls, v.Keys, v.Took)
 	read, err := history.Read(&file)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if again := check.Judge(t.Context(), read, check.Options{MinCalls: 200}); again.Outcome != v.Outcome || again.Calls != v.Calls {
+	if again := check.History(t.Context(), read, check.Options{MinCalls: 200}); again.Outcome != v.Outcome || again.Calls != v.Calls {
 		t.Errorf("read from its file it is %s with %+v, and was %s with %+v", again.Outcome, again.Calls, v.Outcome, v.Calls)
 	}
 }

@@ -134,7 +134,7 @@ func abortAll(conns []*rawhttp.Conn) {
 
 // worker runs the operations of one connection.
 type worker struct {
-	operate operation // sends one request and checks its answer
+	operate operation // sends one request and checks its response
 	tally   *tally
 	number  uint64 // of the next operation; it decides the key
 }
@@ -215,7 +215,7 @@ func sleepUntil(ctx context.Context, at time.Time) error {
 	}
 }
 
-// createReplayKeys creates the keys for replays and keeps the answers.
+// createReplayKeys creates the keys for replays and keeps the responses.
 func (b *bench) createReplayKeys(ctx context.Context) error {
 	const connections, attempts = 64, 20
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -245,7 +245,7 @@ func (b *bench) createReplayKeys(ctx context.Context) error {
 	return context.Cause(ctx)
 }
 
-// createWithRetry creates one key. It repeats create until that succeeds, an answer is wrong, or the
+// createWithRetry creates one key. It repeats create until that succeeds, a response is wrong, or the
 // attempts are used up.
 func createWithRetry(ctx context.Context, number uint64, attempts int, create operation) error {
 	const pause = 250 * time.Millisecond

@@ -37,7 +37,7 @@ func (b *bench) compareCell(ctx context.Context, system contender, cellNumber in
 			w.closedLoop(ctx)
 		})
 	}
-	spent, err := b.observe(ctx, t.from, t.to) // waits until t.to, and returns the processor time used
+	spent, err := b.observe(ctx, t.from, t.to) // waits until t.to, and returns the CPU time used
 	workers.Wait()
 	if err != nil {
 		return cell{}, err

@@ -13,9 +13,9 @@ import (
 	"github.com/onced/onced/tools/internal/rawhttp"
 )
 
-// canned starts a server that costs almost nothing: it answers each request of the given
+// canned starts a server that costs almost nothing: it responds to each request of the given
 // length with the same bytes.
-func canned(b *testing.B, requestLength int, answer []byte) string {
+func canned(b *testing.B, requestLength int, response []byte) string {
 	b.Helper()
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -34,7 +34,7 @@ func canned(b *testing.B, requestLength int, answer []byte) string {
 			if _, err := io.ReadFull(socket, request); err != nil {
 				return
 			}
-			if _, err := socket.Write(answer); err != nil {
+			if _, err := socket.Write(response); err != nil {
 				return
 			}
 		}
@@ -57,12 +57,12 @@ func BenchmarkExchange(b *testing.B) {
 	o.request = append(o.request, "POST /create"...)
 	o.finishRequest()
 	body := `{"id":"00000000-0000-4000-8000-000000000000","data":` + string(o.generator.appendData(nil, 1)) + "}"
-	answer := fmt.Appendf(nil, "HTTP/1.1 201 Created\r\nContent-Type: application/json\r\nIdempotency-Key: 0\r\nIdempotency-Ttl: 86400\r\n"+
+	reply := fmt.Appendf(nil, "HTTP/1.1 201 Created\r\nContent-Type: application/json\r\nIdempotency-Key: 0\r\nIdempotency-Ttl: 86400\r\n"+
 		"Location: /resources/00000000-0000-4000-8000-000000000000\r\nDate: Thu, 01 Jan 2026 00:00:00 GMT\r\nContent-Length: %d\r\n\r\n%s", len(body), body)
 
 	b.Run("client=raw", func(b *testing.B) {
 		b.ReportAllocs()
-		c := rawhttp.New([]string{canned(b, len(o.request), answer)}, 0, patience)
+		c := rawhttp.New([]string{canned(b, len(o.request), reply)}, 0, patience)
 		defer c.HangUp()
 		for b.Loop() {
 			if a, err := c.Exchange(b.Context(), o.request); err != nil || string(a.Body) != body {
@@ -81,7 +81,7 @@ func BenchmarkExchange(b *testing.B) {
 		// more.
 		transport := &http.Transport{DisableCompression: true}
 		defer transport.CloseIdleConnections()
-		addr := canned(b, written.Len(), answer)
+		addr := canned(b, written.Len(), reply)
 		template.URL.Host = addr
 		template.Host = "127.0.0.1:1" // as long as the address in the measured request
 		for b.Loop() {

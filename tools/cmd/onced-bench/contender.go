@@ -13,7 +13,7 @@ import (
 // Each round starts it afresh. contender_peer.go has the other systems, and compare_cell.go the load.
 type contender interface {
 	name() string
-	majority() bool  // whether answers are on the disks of a majority
+	majority() bool  // whether responses are on the disks of a majority
 	setting() string // its configuration, for the report
 	expiry() string  // how its keys expire, for the report
 	start(ctx context.Context, dir string) error

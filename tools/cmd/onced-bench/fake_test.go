@@ -12,16 +12,16 @@ import (
 )
 
 // fake imitates onced as far as the load tool can see it. A test can change single
-// answers: bend may write one, and then returns true.
+// responses: bend may write one, and then returns true.
 type fake struct {
 	addr string
 	bend func(w http.ResponseWriter, r *http.Request, body []byte) bool
 
-	mu       sync.Mutex
-	requests map[string]string // key to first request
-	answers  map[string]string // key to answer
-	fences   map[string]int    // key to fence of a claim
-	bad      []string          // requests that no client should send
+	mu        sync.Mutex
+	requests  map[string]string // key to first request
+	responses map[string]string // key to response
+	fences    map[string]int    // key to fence of a claim
+	bad       []string          // requests that no client should send
 }
 
 // serve starts a server and returns its address.
@@ -35,7 +35,7 @@ func serve(t *testing.T, handler http.HandlerFunc) string {
 // newFake starts a service.
 func newFake(t *testing.T) *fake {
 	t.Helper()
-	f := &fake{requests: map[string]string{}, answers: map[string]string{}, fences: map[string]int{}}
+	f := &fake{requests: map[string]string{}, responses: map[string]string{}, fences: map[string]int{}}
 	f.addr = serve(t, f.serveHTTP)
 	t.Cleanup(func() {
 		f.mu.Lock()
@@ -80,7 +80,7 @@ func (f *fake) create(w http.ResponseWriter, body []byte) {
 	key := request.IdempotencyKey
 	if _, seen := f.requests[key]; !seen {
 		f.requests[key] = string(body)
-		f.answers[key] = fmt.Sprintf(`{"id":"00000000-0000-4000-8000-%012d","data":%s}`, len(f.answers), request.Data)
+		f.responses[key] = fmt.Sprintf(`{"id":"00000000-0000-4000-8000-%012d","data":%s}`, len(f.responses), request.Data)
 	} else {
 		w.Header().Set("Idempotent-Replayed", "true")
 	}
@@ -88,7 +88,7 @@ func (f *fake) create(w http.ResponseWriter, body []byte) {
 		f.bad = append(f.bad, fmt.Sprintf("key %s with %q and %q", key, f.requests[key], body))
 	}
 	w.WriteHeader(http.StatusCreated)
-	fmt.Fprint(w, f.answers[key])
+	fmt.Fprint(w, f.responses[key])
 }
 
 func (f *fake) claim(w http.ResponseWriter, key string) {

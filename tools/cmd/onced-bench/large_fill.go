@@ -28,7 +28,7 @@ const (
 // That state machine's store stays in l.Data, and dir gets hard links to its files. So a later call
 // continues from there: at once for the same number of keys, after an interrupt, or to add more keys.
 func (l *largeCommand) fillNode(ctx context.Context, dir string, to streams) (err error) {
-	workDir := filepath.Join(l.Data, fmt.Sprintf("%s-%d-bytes-%d-expiring", l.Kind, l.AnswerBytes, l.Expiring))
+	workDir := filepath.Join(l.Data, fmt.Sprintf("%s-%d-bytes-%d-expiring", l.Kind, l.ResponseBytes, l.Expiring))
 	store, err := fsm.OpenPebble(workDir, fsm.PebbleOptions{CacheBytes: 512 << 20})
 	if err != nil {
 		return err
@@ -169,7 +169,7 @@ func applyAt(m *fsm.Machine, ms int64, commands ...*fsm.Command) (err error) {
 	}
 	for i, o := range applied.Outcomes[0] {
 		if o.Code != fsm.Code_OK && o.Code != fsm.Code_GRANTED && o.Code != fsm.Code_CREATED {
-			return fmt.Errorf("%v was answered %v %s", commands[i].Kind, o.Code, o.Reason)
+			return fmt.Errorf("%v got %v %s", commands[i].Kind, o.Code, o.Reason)
 		}
 	}
 	return nil

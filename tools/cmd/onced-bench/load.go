@@ -17,7 +17,7 @@ type loadCommand struct {
 	loadOptions
 }
 
-// Run drives the cluster. Refusals are part of the result. Wrong answers are an error.
+// Run drives the cluster. Refusals are part of the result. Wrong responses are an error.
 func (l *loadCommand) Run(ctx context.Context, to streams) error {
 	if err := errors.Join(l.check(), checkLoopback(l.Addrs), checkProcesses(l.Pids)); err != nil {
 		return err
@@ -35,7 +35,7 @@ func (l *loadCommand) Run(ctx context.Context, to streams) error {
 		return err
 	}
 	if n := failures[string(wrong)]; n > 0 {
-		return fmt.Errorf("%d wrong answers", n)
+		return fmt.Errorf("%d wrong responses", n)
 	}
 	return nil
 }
@@ -47,7 +47,7 @@ type bench struct {
 	addrs     []string
 	pids      []int
 	generator *generator // makes the requests
-	recorded  [][]byte   // answers to keys 0 and up, to compare replays with
+	recorded  [][]byte   // responses to keys 0 and up, to compare replays with
 	file      *cert.File // the CA and secret of a cluster that speaks TLS; nil for plain text
 	token     string     // sent with each request, or empty
 

@@ -49,7 +49,7 @@ func TestAPaymentsResponseMustBeWhole(t *testing.T) {
 	for body, want := range map[string]outcome{
 		whole: done, strings.Replace(whole, "abc", "ab", 1): wrong, strings.Replace(whole, "{}", "[]", 1): wrong,
 	} {
-		if got, err := o.checkCreated(rawhttp.Answer{Body: []byte(body)}, []byte("{}")); got != want {
+		if got, err := o.checkCreated(rawhttp.Response{Body: []byte(body)}, []byte("{}")); got != want {
 			t.Errorf("%s is %s: %v", body, got, err)
 		}
 	}

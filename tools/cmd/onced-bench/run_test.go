@@ -128,7 +128,7 @@ func TestRefusalsAreCountedAndNoError(t *testing.T) {
 	}
 }
 
-func TestWrongAnswerIsAnError(t *testing.T) {
+func TestWrongResponseIsAnError(t *testing.T) {
 	f := newFake(t)
 	served := 0
 	f.bend = func(w http.ResponseWriter, _ *http.Request, _ []byte) bool {
@@ -136,8 +136,8 @@ func TestWrongAnswerIsAnError(t *testing.T) {
 		return served == 5 // 200 and no body
 	}
 	out, _, err := runBench(t.Context(), "load", "--addrs", f.addr, "--work", "new", "--connections", "1", "--json")
-	if err == nil || !strings.Contains(err.Error(), "1 wrong answer") {
-		t.Errorf("error %v; want one of a wrong answer", err)
+	if err == nil || !strings.Contains(err.Error(), "1 wrong response") {
+		t.Errorf("error %v; want one of a wrong response", err)
 	}
 	if c := cells(t, out)[0]; c.Failures["wrong"] != 1 {
 		t.Errorf("failures %v; want wrong:1", c.Failures)
@@ -150,7 +150,7 @@ func TestNothingDoneIsAnError(t *testing.T) {
 		t.Fatal(err)
 	}
 	if _, _, err := runBench(t.Context(), "load", "--addrs", addrs[0], "--work", "new", "--connections", "1"); err == nil {
-		t.Error("no error although nothing answers")
+		t.Error("no error although nothing responds")
 	}
 }
 
@@ -225,7 +225,7 @@ func TestArgumentsOutOfBoundsAreRefused(t *testing.T) {
 		{"expiry of replays", []string{"local", "--expiry", "1s"}, "pass --work new"},
 		{"expiry with TLS", []string{"local", "--work", "new", "--expiry", "1s", "--tls"}, "remove --tls"},
 		{"two TTLs", []string{"local", "--work", "new", "--expiry", "1s", "--serve-arg=--ttl=1m"}, "remove --serve-arg=--ttl=1m"},
-		{"all mistakes at once", []string{"load", "--keys", "0", "--rate=-1"}, "--rate -1 is not within 0 and 1000000\n--keys 0"},
+		{"all errors at once", []string{"load", "--keys", "0", "--rate=-1"}, "--rate -1 is not within 0 and 1000000\n--keys 0"},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {

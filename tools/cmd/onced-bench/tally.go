@@ -22,7 +22,7 @@ type tally struct {
 	latency      *hdrhistogram.Histogram // microseconds
 	operations   int64                   // successes in the window
 	failures     map[string]int64
-	firstFailure error // but the first wrong answer replaces any other failure
+	firstFailure error // but the first wrong response replaces any other failure
 }
 
 func newTally(from, to time.Time) *tally {

@@ -46,7 +46,7 @@ func TestTallyCountsFailuresByKind(t *testing.T) {
 	tally.add(noon, noon, wrong, bad)
 	tally.add(noon, noon, wrong, errors.New("bad again"))
 	if tally.firstFailure != bad {
-		t.Errorf("first failure %v; want the first wrong answer", tally.firstFailure)
+		t.Errorf("first failure %v; want the first wrong response", tally.firstFailure)
 	}
 	tally.addUnstarted(unsent, 5)
 	tally.addUnstarted(timedOut, 0)

@@ -21,11 +21,11 @@ import (
 )
 
 const (
-	// chargePath is the path of the service, which answers at once.
+	// chargePath is the path of the service, which responds at once.
 	chargePath = "/charges"
 	// callerPath is where the service says who a caller is.
 	callerPath = "/me"
-	// outcomePath is where it answers outcome checks.
+	// outcomePath is where it responds to outcome checks.
 	outcomePath = "/charges/outcome"
 	// sizeHeader asks it for a response of that many bytes, as from a service with a ledger.
 	sizeHeader = "X-Response-Bytes"
@@ -71,7 +71,7 @@ func (upstreamCommand) Run(ctx context.Context, to streams) error {
 	return err
 }
 
-// charges is the service. Each request creates a charge. The answer has the same form as
+// charges is the service. Each request creates a charge. The response has the same form as
 // that of a node's POST /create, so one function checks both.
 type charges struct{ made atomic.Int64 }
 
@@ -91,16 +91,16 @@ func (c *charges) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusBadRequest)
 		return
 	}
-	answer := protocol.EncodeResource(fmt.Sprintf("%036d", c.made.Add(1)), data)
+	response := protocol.EncodeResource(fmt.Sprintf("%036d", c.made.Add(1)), data)
 	if size, err := strconv.Atoi(r.Header.Get(sizeHeader)); err == nil && size <= maxCharge {
-		answer = append(answer[:len(answer)-len("}")], receiptField...)
-		answer = append(appendRandomText(slices.Grow(answer, max(0, size)), size-len(answer)-len(`"}`)), `"}`...)
+		response = append(response[:len(response)-len("}")], receiptField...)
+		response = append(appendRandomText(slices.Grow(response, max(0, size)), size-len(response)-len(`"}`)), `"}`...)
 		w.Header().Set("Onced-Ledger", "201")
 	}
 	w.Header().Set("Content-Type", "application/json")
-	w.Header().Set("Content-Length", strconv.Itoa(len(answer)))
+	w.Header().Set("Content-Length", strconv.Itoa(len(response)))
 	w.WriteHeader(http.StatusCreated)
-	_, _ = w.Write(answer) // the client may be gone
+	_, _ = w.Write(response) // the client may be gone
 }
 
 // upstream is the running service, as its parent process sees it.

@@ -33,6 +33,6 @@ func TestTheServiceEndsWithWhoStartedIt(t *testing.T) {
 		t.Error(err)
 	}
 	if _, err := http.Post("http://"+u.addr+chargePath, "application/json", strings.NewReader(`{}`)); err == nil {
-		t.Error("it still answers")
+		t.Error("it still responds")
 	}
 }

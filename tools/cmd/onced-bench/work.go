@@ -1,5 +1,5 @@
 // This file has the operations of the load. A generator makes their keys and values, an operator
-// sends them over one connection and checks the answers, and an outcome says how each ended.
+// sends them over one connection and checks the responses, and an outcome says how each ended.
 
 package main
 
@@ -104,9 +104,9 @@ type outcome string
 
 const (
 	done  outcome = "done"
-	wrong outcome = "wrong" // an answer that onced's contract does not allow
+	wrong outcome = "wrong" // a response that onced's contract does not allow
 
-	// No answer. The operation has failed and is not repeated.
+	// No response. The operation has failed and is not repeated.
 	connectionError outcome = "connection"
 	timedOut        outcome = "timeout"
 	protocolError   outcome = "protocol"
@@ -115,13 +115,13 @@ const (
 	unsent outcome = "unsent"
 )
 
-// operator runs operations on one connection, and checks the answers. It writes requests into
+// operator runs operations on one connection, and checks the responses. It writes requests into
 // buffers that it uses again, as the load shares the machine with the nodes. Only one goroutine may
 // use it.
 type operator struct {
 	*rawhttp.Conn
 	generator *generator
-	recorded  [][]byte // the first answers to the keys that are replayed, by number
+	recorded  [][]byte // the first responses to the keys that are replayed, by number
 	// responseBytes, unless it is 0, makes each request a payment whose response has that size (payment.go).
 	responseBytes int
 
@@ -153,7 +153,7 @@ func (o *operator) operation(work string) operation {
 	}
 }
 
-// create creates a resource and checks that the answer is no replay.
+// create creates a resource and checks that the response is no replay.
 func (o *operator) create(ctx context.Context, number uint64) (outcome, error) {
 	a, data, err := o.post(ctx, number)
 	if err != nil {
@@ -163,12 +163,12 @@ func (o *operator) create(ctx context.Context, number uint64) (outcome, error) {
 		return outcomeOfStatus(a)
 	}
 	if a.Replayed {
-		return wrong, fmt.Errorf("a new key was answered with a replay")
+		return wrong, fmt.Errorf("a new key got a replay")
 	}
 	return o.checkCreated(a, data)
 }
 
-// replay repeats a recorded request and checks that the answer is the recorded one.
+// replay repeats a recorded request and checks that the response is the recorded one.
 func (o *operator) replay(ctx context.Context, number uint64) (outcome, error) {
 	number %= uint64(len(o.recorded))
 	a, _, err := o.post(ctx, number)
@@ -181,8 +181,8 @@ func (o *operator) replay(ctx context.Context, number uint64) (outcome, error) {
 	return done, nil
 }
 
-// checkReplay checks everything about the answer to a replay except its body.
-func checkReplay(a rawhttp.Answer, err error) (outcome, error) {
+// checkReplay checks everything about the response to a replay except its body.
+func checkReplay(a rawhttp.Response, err error) (outcome, error) {
 	switch {
 	case err != nil:
 		return outcomeOfError(err)
@@ -194,7 +194,7 @@ func checkReplay(a rawhttp.Answer, err error) (outcome, error) {
 	return done, nil
 }
 
-// record creates a resource and keeps the answer for replay to compare with. It may be retried.
+// record creates a resource and keeps the response for replay to compare with. It may be retried.
 func (o *operator) record(ctx context.Context, number uint64) (outcome, error) {
 	a, data, err := o.post(ctx, number)
 	if err != nil {
@@ -210,9 +210,9 @@ func (o *operator) record(ctx context.Context, number uint64) (outcome, error) {
 	return result, detail
 }
 
-// post sends a request, and returns the answer and the value sent. The value is valid
+// post sends a request, and returns the response and the value sent. The value is valid
 // until the next operation.
-func (o *operator) post(ctx context.Context, number uint64) (rawhttp.Answer, []byte, error) {
+func (o *operator) post(ctx context.Context, number uint64) (rawhttp.Response, []byte, error) {
 	if o.responseBytes > 0 {
 		return o.postPayment(ctx, number)
 	}
@@ -220,7 +220,7 @@ func (o *operator) post(ctx context.Context, number uint64) (rawhttp.Answer, []b
 }
 
 // postCreate sends POST /create to a node.
-func (o *operator) postCreate(ctx context.Context, number uint64) (rawhttp.Answer, []byte, error) {
+func (o *operator) postCreate(ctx context.Context, number uint64) (rawhttp.Response, []byte, error) {
 	o.body = append(o.body[:0], `{"idempotencyKey":"`...)
 	o.body = o.generator.appendKey(o.body, number)
 	o.body = append(o.body, `","data":`...)
@@ -247,7 +247,7 @@ func (o *operator) claim(ctx context.Context, number uint64) (outcome, error) {
 	}
 	fence, found := fenceOf(a.Body)
 	if !found || !bytes.Contains(a.Body, []byte(`"state":"claimed"`)) {
-		return wrong, fmt.Errorf("claim answered %.200q", a.Body)
+		return wrong, fmt.Errorf("claim responded with %.200q", a.Body)
 	}
 
 	const before, after = `,"response":{"status":201,"headers":{"Content-Type":["text/plain"]},"body":"`, `"}}`
@@ -264,10 +264,10 @@ func (o *operator) claim(ctx context.Context, number uint64) (outcome, error) {
 	if a.Status != 200 {
 		return outcomeOfStatus(a)
 	}
-	answeredFence, found := fenceOf(a.Body)
+	responseFence, found := fenceOf(a.Body)
 	completed := bytes.Contains(a.Body, []byte(`"state":"completed"`)) && bytes.Contains(a.Body, text)
-	if !found || answeredFence != fence || !completed {
-		return wrong, fmt.Errorf("complete with fence %d answered %.200q", fence, a.Body)
+	if !found || responseFence != fence || !completed {
+		return wrong, fmt.Errorf("complete with fence %d responded with %.200q", fence, a.Body)
 	}
 	return done, nil
 }
@@ -295,12 +295,12 @@ func (o *operator) finishHeaders() {
 	o.request = append(o.request, o.body...)
 }
 
-// checkCreated checks that the body of an answer is {"id":"…","data":data}. POST /create and the
-// service behind the gateway both answer in this form.
-func checkCreated(a rawhttp.Answer, data []byte) (outcome, error) {
+// checkCreated checks that the body of a response is {"id":"…","data":data}. POST /create and the
+// service behind the gateway both respond in this form.
+func checkCreated(a rawhttp.Response, data []byte) (outcome, error) {
 	id, got, ok := protocol.CutResource(bytes.TrimSuffix(a.Body, []byte("\n")))
 	if !ok || len(id) != 36 || !bytes.Equal(got, data) {
-		return wrong, fmt.Errorf("create with data %.200q answered %.200q", data, a.Body)
+		return wrong, fmt.Errorf("create with data %.200q responded with %.200q", data, a.Body)
 	}
 	return done, nil
 }
@@ -319,14 +319,14 @@ func outcomeOfError(err error) (outcome, error) {
 
 // outcomeOfStatus returns the outcome for an unexpected status. An error status is a refusal,
 // anything else is wrong.
-func outcomeOfStatus(a rawhttp.Answer) (outcome, error) {
+func outcomeOfStatus(a rawhttp.Response) (outcome, error) {
 	if a.Status < 400 {
 		return wrong, fmt.Errorf("status %d: %.200q", a.Status, a.Body)
 	}
 	return outcome(strconv.Itoa(a.Status)), fmt.Errorf("status %d: %.200q", a.Status, a.Body)
 }
 
-// fenceOf returns the field "fence" of an answer. onced writes JSON without spaces, and
+// fenceOf returns the field "fence" of a response. onced writes JSON without spaces, and
 // no string before the fence can contain that text.
 func fenceOf(body []byte) (fence uint64, found bool) {
 	_, rest, found := bytes.Cut(body, []byte(`"fence":`))

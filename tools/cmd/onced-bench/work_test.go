@@ -62,7 +62,7 @@ func operatorOn(t *testing.T, f *fake) *operator {
 	return o
 }
 
-func TestRightAnswersAreDone(t *testing.T) {
+func TestRightResponsesAreDone(t *testing.T) {
 	for _, work := range []string{workNew, workReplay, workClaim} {
 		t.Run(work, func(t *testing.T) {
 			operate := operatorOn(t, newFake(t)).operation(work)
@@ -83,8 +83,8 @@ func TestRecordedAgainIsTheSame(t *testing.T) {
 	}
 }
 
-func TestOtherAnswersAreNotDone(t *testing.T) {
-	// with answers every request whose path has the suffix with a status, a body and
+func TestOtherResponsesAreNotDone(t *testing.T) {
+	// with gives every request whose path has the suffix a status, a body and
 	// perhaps the header of a replay.
 	with := func(suffix string, status int, replayed bool, body string) func(http.ResponseWriter, *http.Request, []byte) bool {
 		return func(w http.ResponseWriter, r *http.Request, _ []byte) bool {

@@ -9,13 +9,13 @@ import (
 	"github.com/onced/onced/tools/chaos/history"
 )
 
-// checkCommand judges the history of an earlier run: the record of every call and its answer.
+// checkCommand checks the history of an earlier run: the record of every call and its response.
 type checkCommand struct {
 	History string `arg:"" help:"The history, history.ndjson in the directory of a run."`
 	Out     string `placeholder:"DIR" help:"Where the report is written. Default: beside the history."`
 }
 
-// Run judges the history and writes the report.
+// Run checks the history and writes the report.
 func (c *checkCommand) Run(ctx context.Context, to streams) error {
 	h, err := readHistory(c.History)
 	if err != nil {
@@ -27,7 +27,7 @@ func (c *checkCommand) Run(ctx context.Context, to streams) error {
 	if err := os.MkdirAll(c.Out, 0o700); err != nil {
 		return fmt.Errorf("make directory: %w", err)
 	}
-	return judge(ctx, h, c.Out, to)
+	return checkAndReport(ctx, h, c.Out, to)
 }
 
 func readHistory(name string) (*history.History, error) {

@@ -116,7 +116,7 @@ func (v *clientVerdict) untested() (notes []string) {
 		notes = append(notes, "an order that completes under two keys, or never reaches a node. Give the number of your orders with --orders.")
 	}
 	if v.Claims > 0 {
-		notes = append(notes, "the command's claims. "+claimsAreNotJudged+".")
+		notes = append(notes, "the command's claims. "+claimsAreNotChecked+".")
 	}
 	if v.unseenErr != nil {
 		notes = append(notes, fmt.Sprintf("whether the cluster holds other resources. They could not be listed: %v.", v.unseenErr))
@@ -124,7 +124,7 @@ func (v *clientVerdict) untested() (notes []string) {
 	return notes
 }
 
-const claimsAreNotJudged = "Only POST /create is judged, and claims, which once and the Key API make, are not"
+const claimsAreNotChecked = "Only POST /create is checked, and claims, which once and the Key API make, are not"
 
 func printNotes(w io.Writer, prefix string, notes []string) {
 	if len(notes) > 0 {
@@ -156,7 +156,7 @@ func (v *clientVerdict) outcome() (headline string, err error) {
 		reasons = append(reasons, fmt.Sprintf("the command ended without a response for %s, so an order may be stored twice. Wait for every create, and retry after a timeout", counted(v.Doubtful, "key")))
 	}
 	if v.Creates == 0 && v.Claims > 0 {
-		reasons = append(reasons, "no create got a 201. "+claimsAreNotJudged)
+		reasons = append(reasons, "no create got a 201. "+claimsAreNotChecked)
 	} else if v.Creates == 0 {
 		reasons = append(reasons, "no create got a 201. If the program got errors, correct those first. Otherwise send POST /create to the addresses in ONCED_ADDR, "+
 			"or use --port-base 8000 if the program has the local cluster's addresses built in")

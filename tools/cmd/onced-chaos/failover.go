@@ -28,7 +28,7 @@ type failoverCommand struct {
 }
 
 // checkedSettings are the node settings that the load and the checker rely on. With another TTL, for
-// example, a correct cluster would be judged INVALID.
+// example, a correct cluster would be found INVALID.
 var checkedSettings = []string{"config", "ttl", "gateway-ttl", "unique"}
 
 func (cmd *failoverCommand) check() error {
@@ -70,7 +70,7 @@ func (cmd *failoverCommand) Run(ctx context.Context, to streams) error {
 		return explainTimeout(err)
 	}
 	begin("checking the history")
-	verdict := check.Judge(ctx, h, check.Options{})
+	verdict := check.History(ctx, h, check.Options{})
 	if err := report.Write(run.Out, h, verdict); err != nil {
 		return err
 	}
@@ -137,7 +137,7 @@ func printShortVerdict(w io.Writer, verdict *check.Verdict, dir string) {
 	printPartitionedKeys(w, verdict.Partitioned)
 	printClockSteps(w, verdict.ClockSteps)
 	fmt.Fprintf(w, "Checked %d tries on %d keys, of which %d got no response or 503.\n",
-		verdict.Calls.All, verdict.Keys, verdict.Calls.Unanswered+verdict.Calls.Unavailable)
+		verdict.Calls.All, verdict.Keys, verdict.Calls.WithoutResponse+verdict.Calls.Unavailable)
 	fmt.Fprintf(w, "Saw %d keys expire, %d of them across a change of leader.\n\n", verdict.Expired.Keys, verdict.Expired.AcrossLeaders)
 	details := verdict.Reasons
 	headline := report.Headline(verdict.Outcome) + "."

@@ -26,7 +26,7 @@ func fitsWidth(t *testing.T, out string) {
 	}
 }
 
-func TestFailoverKillsPausesAndPartitionsTheLeaderAndJudgesTheHistory(t *testing.T) {
+func TestFailoverKillsPausesAndPartitionsTheLeaderAndChecksTheHistory(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes long")
 	}
@@ -95,7 +95,7 @@ func TestFailoverGivesItsNodesTheUsersSettingsButNotTheirCluster(t *testing.T) {
 }
 
 func TestABadVerdictOfFailoverFitsTheScreenToo(t *testing.T) {
-	long := strings.Repeat("two answers differ ", 30)
+	long := strings.Repeat("two responses differ ", 30)
 	for want, verdict := range map[int]*check.Verdict{
 		exitInvalid:      {Outcome: check.Invalid, Findings: slices.Repeat([]check.Finding{{Rule: "same-bytes", What: long}}, 20)},
 		exitInconclusive: {Outcome: check.Inconclusive, Reasons: []string{long, long}},
@@ -104,7 +104,7 @@ func TestABadVerdictOfFailoverFitsTheScreenToo(t *testing.T) {
 		printShortVerdict(&out, verdict, "dir")
 		fitsWidth(t, out.String())
 		if said := out.String(); strings.Count(said, "\n") > 9 || !strings.Contains(said, string(verdict.Outcome)+": ") ||
-			!strings.Contains(said, "two answers differ") || !strings.HasSuffix(said, "report: dir/report.html\n") {
+			!strings.Contains(said, "two responses differ") || !strings.HasSuffix(said, "report: dir/report.html\n") {
 			t.Errorf("it printed:\n%s", said)
 		}
 		if got := statusOf(errorOf(verdict)); got != want {

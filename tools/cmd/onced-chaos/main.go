@@ -1,12 +1,12 @@
 // Command onced-chaos tests whether onced keeps its promises when everything around it
 // fails.
 //
-//   - failover kills, pauses and partitions the leader under POST /create while keys expire, and judges the history.
-//   - client runs a user's program under those faults and lost responses, and judges its retries.
-//   - run starts real onced processes under load, injects faults, and judges the history: the
-//     record of every call and its answer.
-//   - check judges the history of an earlier run again.
-//   - selftest plants bugs in a history to show that the judge finds them.
+//   - failover kills, pauses and partitions the leader under POST /create while keys expire, and checks the history.
+//   - client runs a user's program under those faults and lost responses, and checks its retries.
+//   - run starts real onced processes under load, injects faults, and checks the history: the
+//     record of every call and its response.
+//   - check verifies the history of an earlier run again.
+//   - selftest plants bugs in a history to show that the checker finds them.
 //   - measure measures how a cluster behaves under a fault.
 //   - shop simulates customers who retry their payments. None may pay twice.
 //   - simulate runs whole clusters in one process and in simulated time.
@@ -24,7 +24,7 @@ import (
 	"github.com/alecthomas/kong"
 )
 
-// Exit statuses. A run that could not be judged is inconclusive.
+// Exit statuses. A run that could not be checked is inconclusive.
 const (
 	exitValid        = 0
 	exitInvalid      = 1
@@ -60,9 +60,9 @@ func statusOf(err error) int {
 type commands struct {
 	Failover failoverCommand `cmd:"" help:"Kill, pause and partition the leader of a new cluster under POST /create while keys expire, and check the history for linearizability. Takes half a minute, and needs neither root nor Linux."`
 	Client   clientCommand   `cmd:"" help:"Test how your own program, in any language, retries POST /create when responses get lost and leaders fail. Needs neither root nor Linux."`
-	Run      runCommand      `cmd:"" help:"Start a cluster, load it, break it, and judge what its clients saw."`
-	Check    checkCommand    `cmd:"" help:"Judge the history of a run again."`
-	Selftest selftestCommand `cmd:"" help:"Show that the judge sees one planted fault of each kind."`
+	Run      runCommand      `cmd:"" help:"Start a cluster, load it, break it, and check what its clients saw."`
+	Check    checkCommand    `cmd:"" help:"Check the history of a run again."`
+	Selftest selftestCommand `cmd:"" help:"Show that the checker sees one planted fault of each kind."`
 	Measure  measureCommand  `cmd:"" help:"Take the figures of how a cluster comes through a fault."`
 	Shop     shopCommand     `cmd:"" help:"Have customers retry, renew their tokens and cancel, while processes die and backups are restored. None may pay twice."`
 	Simulate simulateCommand `cmd:"" help:"Run whole clusters in simulated time, on disks, links and clocks that fail by a seed."`

@@ -22,8 +22,8 @@ import (
 	"github.com/onced/onced/tools/internal/product"
 )
 
-// runCommand runs a cluster of real processes under load and faults. It records every call, answer
-// and fault in a history, and then judges that against onced's promises.
+// runCommand runs a cluster of real processes under load and faults. It records every call, response
+// and fault in a history, and then checks that against onced's promises.
 type runCommand struct {
 	Duration time.Duration `default:"60s" help:"How long the load and the faults last at least: they go on until each kind of fault was made."`
 	Seed     uint64        `help:"The seed that determines the load and the order of faults. Default: a random seed, which the run prints so that you can repeat it."`
@@ -69,7 +69,7 @@ type scenario struct {
 
 var errNeedsLinux = errors.New(`this command needs Linux: on this system, run "scripts/chaos failover"`)
 
-// Run makes a run, judges it and writes the report.
+// Run makes a run, checks it and writes the report.
 func (r *runCommand) Run(ctx context.Context, to streams) error {
 	if r.Duration < time.Second || r.TTL < time.Second || r.Scripts < 1 {
 		return errors.New("--duration and --ttl are at least 1s, --scripts at least 1")
@@ -89,7 +89,7 @@ func (r *runCommand) Run(ctx context.Context, to streams) error {
 	if err != nil {
 		return err
 	}
-	return judge(ctx, h, r.Out, to)
+	return checkAndReport(ctx, h, r.Out, to)
 }
 
 // record plays a scenario, and returns its history. That is also in r.Out, with the logs.
@@ -453,8 +453,8 @@ const progressEvery = 5 * time.Second
 
 func (r *activeRun) showProgress(ctx context.Context) {
 	for sleep(ctx, progressEvery) == nil {
-		made, answered := r.load.Calls()
-		r.say("%d calls, %d answered", made, answered)
+		made, responses := r.load.Calls()
+		r.say("%d calls, %d with a response", made, responses)
 	}
 }
 

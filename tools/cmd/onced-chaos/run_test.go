@@ -45,9 +45,9 @@ func writeHistory(t *testing.T, digest string) (name string) {
 	h := &history.History{
 		Run: history.Run{Nodes: []string{"n1"}},
 		Calls: []*history.Call{
-			{ID: 1, Node: "n1", Kind: history.Create, Key: "k", TTL: span(time.Hour), End: span(time.Millisecond), Answer: &history.Answer{Status: 201, Digest: "d"}},
+			{ID: 1, Node: "n1", Kind: history.Create, Key: "k", TTL: span(time.Hour), End: span(time.Millisecond), Response: &history.Response{Status: 201, Digest: "d"}},
 			{ID: 2, Node: "n1", Kind: history.Create, Key: "k", TTL: span(time.Hour), Begin: span(time.Second), End: span(2 * time.Second), Final: true,
-				Answer: &history.Answer{Status: 201, Digest: digest, Replayed: true}},
+				Response: &history.Response{Status: 201, Digest: digest, Replayed: true}},
 		},
 		End: &history.End{},
 	}

@@ -15,10 +15,10 @@ import (
 	"github.com/onced/onced/tools/chaos/solo"
 )
 
-// selftestCommand tests the judge, which checks a history (the calls and answers of a run) against
-// onced's promises. It plants bugs in a valid history, and checks that the judge finds each.
+// selftestCommand tests the checker, which verifies a history (the calls and responses of a run) against
+// onced's promises. It plants bugs in a valid history, and requires that the checker finds each.
 //
-// A bug (a plant.Fault) is an edit of the history, which one particular rule of the judge must
+// A bug (a plant.Fault) is an edit of the history, which one particular rule of the checker must
 // report. A bug that does not fit this history stays pending, and is tried in the next.
 type selftestCommand struct {
 	History  string        `placeholder:"FILE" help:"A valid history to plant in. Default: some are made, with a node in this process, until each fault had its place."`
@@ -79,16 +79,16 @@ var (
 // plantAll plants each bug in h, one at a time, and prints the verdicts.
 func plantAll(ctx context.Context, out io.Writer, h *history.History, faults []plant.Fault) (result plantResult) {
 	options := check.Options{MinCalls: selftestCalls}
-	baseline := check.Judge(ctx, h, options)
+	baseline := check.History(ctx, h, options)
 	fmt.Fprintf(out, "%-12s nothing planted, %d calls on %d keys\n", baseline.Outcome, baseline.Calls.All, baseline.Keys)
 	if baseline.Outcome != check.Valid {
 		printVerdict(out, h, baseline, "")
-		result.fatal = fmt.Errorf("%w: the judge finds fault with a history as it should be, or the history is no good", errInvalid)
+		result.fatal = fmt.Errorf("%w: the checker finds fault with a history as it should be, or the history is no good", errInvalid)
 		return result
 	}
 	var missed []error
 	for _, f := range faults {
-		err := plantAndJudge(ctx, h, f, options)
+		err := plantAndCheck(ctx, h, f, options)
 		switch {
 		case err == nil:
 			fmt.Fprintf(out, "%-12s %s\n", check.Invalid, f.Name)
@@ -100,13 +100,13 @@ func plantAll(ctx context.Context, out io.Writer, h *history.History, faults []p
 		}
 	}
 	if len(missed) > 0 {
-		result.fatal = fmt.Errorf("%w: the judge misses what is wrong: %w", errInvalid, errors.Join(missed...))
+		result.fatal = fmt.Errorf("%w: the checker misses what is wrong: %w", errInvalid, errors.Join(missed...))
 	}
 	return result
 }
 
-// plantAndJudge plants f, and returns an error unless f's rule finds it.
-func plantAndJudge(ctx context.Context, h *history.History, f plant.Fault, o check.Options) error {
+// plantAndCheck plants f, and returns an error unless f's rule finds it.
+func plantAndCheck(ctx context.Context, h *history.History, f plant.Fault, o check.Options) error {
 	planted, ok, err := f.In(h)
 	switch {
 	case err != nil:
@@ -114,7 +114,7 @@ func plantAndJudge(ctx context.Context, h *history.History, f plant.Fault, o che
 	case !ok:
 		return errNoPlace
 	}
-	v := check.Judge(ctx, planted, o)
+	v := check.History(ctx, planted, o)
 	if v.Outcome != check.Invalid {
 		return fmt.Errorf("the verdict is %s", v.Outcome)
 	}

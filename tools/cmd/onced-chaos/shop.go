@@ -22,7 +22,7 @@ import (
 // gateways and the service are killed, and none may pay twice. Package shop says how.
 type shopCommand struct {
 	Onced string        `placeholder:"FILE" help:"The onced to test. Default: it is built from the source in the working directory."`
-	For   time.Duration `default:"30s" help:"How long customers buy. A shop stays open up to a minute longer if a kind of fault or answer is still missing."`
+	For   time.Duration `default:"30s" help:"How long customers buy. A shop stays open up to a minute longer if a kind of fault or response is still missing."`
 	Only  []string      `default:"impatient,oauth-defaults,oauth-settled" enum:"impatient,oauth-defaults,oauth-settled" placeholder:"SHOP" help:"The shops, which run at the same time. Default: ${default}."`
 	Flags []string      `placeholder:"FLAG" sep:"none" help:"A further flag for the gateways; may be given several times. With --flags=--same-then=warn, impatient customers pay twice."`
 }

@@ -152,7 +152,7 @@ func (s *simulations) summarize() {
 		fmt.Fprintln(s.out)
 	}
 	if s.firstErr == nil {
-		fmt.Fprintf(s.out, "%d runs, %d faults of which %d had an effect: no promise was broken; %d of %d keys were not judged by an order of their calls\n",
+		fmt.Fprintf(s.out, "%d runs, %d faults of which %d had an effect: no promise was broken; %d of %d keys were not checked by an order of their calls\n",
 			s.started, s.injected, s.effective, s.undecided, s.keys)
 	} else if s.KeepGoing {
 		fmt.Fprintf(s.out, "%d runs, of which %d failed: seeds %v\n", s.started, len(s.failed), slices.Sorted(slices.Values(s.failed)))

@@ -19,7 +19,7 @@ import (
 
 // statusClient asks the nodes who leads during a run, and whether their states are equal at its
 // end. It writes the leaders and the state hashes into the history, the record of the run that is
-// judged later. Its own requests are not recorded there.
+// checked later. Its own requests are not recorded there.
 type statusClient struct{ http *http.Client }
 
 // statusTimeout leaves a node the time to hash its whole state.
@@ -66,12 +66,12 @@ func (c *statusClient) get(ctx context.Context, url string, into any) error {
 	body, err := io.ReadAll(io.LimitReader(res.Body, 1<<20))
 	switch {
 	case err != nil:
-		return fmt.Errorf("read answer: %w", err)
+		return fmt.Errorf("read response: %w", err)
 	case res.StatusCode/100 != 2:
 		return fmt.Errorf("%s %s: status %d: %.200s", req.Method, req.URL.Path, res.StatusCode, body)
 	}
 	if err := json.Unmarshal(body, into); err != nil {
-		return fmt.Errorf("decode answer: %w", err)
+		return fmt.Errorf("decode response: %w", err)
 	}
 	return nil
 }

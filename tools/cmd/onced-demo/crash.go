@@ -9,7 +9,7 @@ import (
 // The demo can kill the payment service in the middle of its charges. A charge takes milliseconds,
 // so a kill would seldom hit one. The demo therefore slows them first:
 //
-//	0.0 s  the user presses s. New orders get a card for which the processor takes a second
+//	0.0 s  the user presses s. New orders get a card for which the provider takes a second
 //	0.6 s  every customer waits for such a charge. The service is killed
 //	1.1 s  it starts again. onced asks it about each charge. Customers without onced pay again
 const (
@@ -21,8 +21,8 @@ const (
 // crash is a kill of the payment service. Its fields are guarded by demo.mu.
 type crash struct {
 	killed, restarted bool
-	cutOff            int // orders through onced whose answer the kill destroys
-	answered          int // those of them that have an answer by now
+	cutOff            int // orders through onced whose response the kill destroys
+	completed         int // those of them that have a response by now
 	twice             int // orders without onced that were charged twice because of it
 }
 
@@ -56,9 +56,9 @@ func (d *demo) crashService() error {
 }
 
 // mayCrashLocked reports whether there is a leader, and the last crash is over: the service runs
-// again, and all orders that were cut off have their answers.
+// again, and all orders that were cut off have their responses.
 func (d *demo) mayCrashLocked() bool {
-	over := d.crash == nil || d.crash.restarted && d.crash.answered == d.crash.cutOff
+	over := d.crash == nil || d.crash.restarted && d.crash.completed == d.crash.cutOff
 	return d.leaderLocked() != nil && over
 }
 
@@ -74,10 +74,10 @@ func (c *crash) cutsOffLocked(throughOnced bool) bool {
 	return true
 }
 
-// answeredLocked counts the answer to an order that was cut off.
-func (c *crash) answeredLocked(throughOnced, twice bool) {
+// countResponseLocked counts the response to an order that was cut off.
+func (c *crash) countResponseLocked(throughOnced, twice bool) {
 	if throughOnced {
-		c.answered++
+		c.completed++
 	} else if twice {
 		c.twice++
 	}
@@ -85,6 +85,6 @@ func (c *crash) answeredLocked(throughOnced, twice bool) {
 
 // headline describes the crash in two sentences, and what it has done without onced.
 func (c *crash) headline() (headline, detail string) {
-	return fmt.Sprintf("The service was killed. onced found %d of %d lost answers.", c.answered, c.cutOff),
+	return fmt.Sprintf("The service was killed. onced found %d of %d lost responses.", c.completed, c.cutOff),
 		fmt.Sprintf("It asked the service what became of each charge. Without onced, %d of these customers paid twice.", c.twice)
 }

@@ -31,7 +31,7 @@ type demo struct {
 type node struct {
 	id, addr string
 	state    nodeState
-	view     leadership // its last answer
+	view     leadership // its last response
 }
 
 type nodeState string
@@ -43,7 +43,7 @@ const (
 	starting nodeState = "starting"
 )
 
-// leadership is the answer of GET /v1/cluster/leader.
+// leadership is the response of GET /v1/cluster/leader.
 type leadership struct {
 	Leader  string
 	Term    uint64
@@ -63,12 +63,12 @@ type event struct {
 	refused int    // requests through onced that failed while this was the latest event
 
 	// For kind lost.
-	headline   string
-	noMajority bool // too few nodes were left to elect a leader
+	headline string
+	noQuorum bool // too few nodes were left to elect a leader
 
 	// For kind leader.
 	precedingLoss *event // the last loss of a node before the election
-	waited        int    // the orders that had no answer at the election
+	waited        int    // the orders that had no response at the election
 
 	crash *crash // for kind crash
 }
@@ -104,7 +104,7 @@ func (d *demo) watch(ctx context.Context, n *node) {
 	}
 }
 
-// update takes a node's answer, or the error instead of it. It notes an event if the node has ended
+// update takes a node's response, or the error instead of it. It notes an event if the node has ended
 // or is back, and one for each new leader.
 func (d *demo) update(n *node, view leadership, err error) {
 	d.mu.Lock()
@@ -143,11 +143,11 @@ func (d *demo) countLocked(state nodeState) (count int) {
 	return count
 }
 
-func (d *demo) hasMajorityLocked() bool { return d.countLocked(running) > len(d.nodes)/2 }
+func (d *demo) hasQuorumLocked() bool { return d.countLocked(running) > len(d.nodes)/2 }
 
 // noteLocked adds an event. Events are kept in order of time, the latest maxEvents of them.
 func (d *demo) noteLocked(e *event) {
-	e.noMajority = !d.hasMajorityLocked()
+	e.noQuorum = !d.hasQuorumLocked()
 	d.events = append(d.events, e)
 	slices.SortStableFunc(d.events, func(a, b *event) int { return a.at.Compare(b.at) })
 	if len(d.events) > maxEvents {

@@ -1,6 +1,6 @@
 // This file has the customers of the demo, and the audit. Customers send orders to a payment service,
-// half of them through onced. The service charges their cards at a processor. The audit asks the
-// processor how often each order was charged.
+// half of them through onced. The service charges their cards at a provider. The audit asks the
+// provider how often each order was charged.
 
 package main
 
@@ -29,22 +29,22 @@ const (
 // other those that go directly to the payment service: demo.with and demo.without. It is guarded by
 // demo.mu.
 type row struct {
-	name     string
-	begun    int // orders; those under way included
-	answered int
-	again    int               // orders that were sent again after their answer
-	twice    int               // orders that were charged twice
-	lost     int               // orders without a charge or without an answer; set by audit
-	longest  time.Duration     // the longest wait for an answer
-	pending  map[int]time.Time // by number: when the orders without an answer were sent
-	recent   []span            // the orders that were answered in the last second
-	bars     []bar
+	name      string
+	begun     int // orders; those under way included
+	completed int
+	again     int               // orders that were sent again after their response
+	twice     int               // orders that were charged twice
+	lost      int               // orders without a charge or without a response; set by audit
+	longest   time.Duration     // the longest wait for a response
+	pending   map[int]time.Time // by number: when the orders without a response were sent
+	recent    []span            // the orders that got a response in the last second
+	bars      []bar
 }
 
-// span is the time from an order to its answer.
-type span struct{ sent, answered time.Time }
+// span is the time from an order to its response.
+type span struct{ sent, completed time.Time }
 
-// bar is one bar of the chart: the orders that were answered within one barLength.
+// bar is one bar of the chart: the orders that gotin one barLength.
 type bar struct {
 	Slot   int64 `json:"slot"` // Unix time in units of barLength
 	Orders int   `json:"orders"`
@@ -67,7 +67,7 @@ func (r *row) currentBar() *bar {
 	return &r.bars[len(r.bars)-1]
 }
 
-// waitingAt returns how many orders had been sent and had no answer at that time, which was
+// waitingAt returns how many orders had been sent and had no response at that time, which was
 // less than a second ago.
 func (r *row) waitingAt(at time.Time) int {
 	n := 0
@@ -77,14 +77,14 @@ func (r *row) waitingAt(at time.Time) int {
 		}
 	}
 	for _, s := range r.recent {
-		if s.sent.Before(at) && s.answered.After(at) {
+		if s.sent.Before(at) && s.completed.After(at) {
 			n++
 		}
 	}
 	return n
 }
 
-// longestWait returns the longest time that an order has waited for its answer, or still waits.
+// longestWait returns the longest time that an order has waited for its response, or still waits.
 func (r *row) longestWait() time.Duration {
 	longest := r.longest
 	for _, sent := range r.pending {
@@ -93,7 +93,7 @@ func (r *row) longestWait() time.Duration {
 	return longest
 }
 
-// openShop starts the customers. closeShop lets each wait for the answer to its last order, for up
+// openShop starts the customers. closeShop lets each wait for the response to its last order, for up
 // to drainTimeout, and returns when all have left.
 func (d *demo) openShop(ctx context.Context) (closeShop func()) {
 	var gateways []string
@@ -134,11 +134,11 @@ func (d *demo) runCustomer(ctx context.Context, closing <-chan struct{}, r *row,
 	}
 }
 
-// order places an order. Every third one is sent again after it was answered, as if the customer
-// had missed the answer. If the second answer names another charge, the customer was charged twice.
+// order places an order. Every third one is sent again after its response, as if the customer
+// had missed the response. If the second response names another charge, the customer was charged twice.
 //
 // An order is "cut off" if it begins after the user has asked to kill the payment service, and before
-// the kill (crash.go). Its card is charged, but the answer is lost, and send repeats the order.
+// the kill (crash.go). Its card is charged, but the response is lost, and send repeats the order.
 func (d *demo) order(ctx context.Context, r *row, conns []*rawhttp.Conn) {
 	throughOnced := r == &d.with
 	d.mu.Lock()
@@ -158,7 +158,7 @@ func (d *demo) order(ctx context.Context, r *row, conns []*rawhttp.Conn) {
 		second = d.send(ctx, r, number, card, conns)
 	}
 	twice := second != first && second != ""
-	if cutOff { // only the processor knows of a charge whose answer was lost
+	if cutOff { // only the provider knows of a charge whose response was lost
 		charges, _ := d.charges(ctx) // the audit reports an error
 		twice = charges[orderName(r, number)] > 1
 	}
@@ -166,7 +166,7 @@ func (d *demo) order(ctx context.Context, r *row, conns []*rawhttp.Conn) {
 	defer d.mu.Unlock()
 	b := r.currentBar()
 	b.Orders++
-	r.answered++
+	r.completed++
 	if number%againEvery == 0 {
 		r.again++
 	}
@@ -175,11 +175,11 @@ func (d *demo) order(ctx context.Context, r *row, conns []*rawhttp.Conn) {
 		b.Twice++
 	}
 	if cutOff {
-		crash.answeredLocked(throughOnced, twice)
+		crash.countResponseLocked(throughOnced, twice)
 	}
 }
 
-// send sends an order until there is an answer, and returns the id of the charge. It is "" if ctx
+// send sends an order until there is a response, and returns the id of the charge. It is "" if ctx
 // ended first.
 func (d *demo) send(ctx context.Context, r *row, number int, card string, conns []*rawhttp.Conn) (charge string) {
 	name := orderName(r, number)
@@ -211,7 +211,7 @@ func (d *demo) send(ctx context.Context, r *row, number int, card string, conns 
 	delete(r.pending, number)
 	r.longest = max(r.longest, now.Sub(startedAt))
 	r.recent = append(r.recent, span{startedAt, now})
-	for now.Sub(r.recent[0].answered) > time.Second {
+	for now.Sub(r.recent[0].completed) > time.Second {
 		r.recent = r.recent[1:]
 	}
 	return charge
@@ -226,26 +226,26 @@ func (d *demo) countRefusal(r *row) {
 	}
 }
 
-// goodCard begins the name of a card that the processor accepts.
+// goodCard begins the name of a card that the provider accepts.
 const goodCard = "tok_visa-"
 
 // orderName is both the idempotency key of an order and the end of the name of the card that pays it. So the
-// card processor's list of charges says how often each order was charged.
+// payment provider's list of charges says how often each order was charged.
 func orderName(r *row, number int) string {
 	return fmt.Sprintf("%s-%d", strings.ReplaceAll(r.name, " ", "-"), number)
 }
 
-// charges asks the processor how often each order was charged, by its name.
+// charges asks the provider how often each order was charged, by its name.
 func (d *demo) charges(ctx context.Context) (map[string]int, error) {
 	ctx, cancel := context.WithTimeout(ctx, drainTimeout)
 	defer cancel()
-	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+d.stage.addr(processorPort)+"/charges", nil)
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://"+d.stage.addr(providerPort)+"/charges", nil)
 	if err != nil {
 		return nil, err
 	}
 	res, err := http.DefaultClient.Do(request)
 	if err != nil {
-		return nil, fmt.Errorf("ask the processor what was charged: %w", err)
+		return nil, fmt.Errorf("ask the provider what was charged: %w", err)
 	}
 	defer res.Body.Close()
 	var list struct{ Charges []struct{ Card string } }
@@ -259,7 +259,7 @@ func (d *demo) charges(ctx context.Context) (map[string]int, error) {
 	return charges, nil
 }
 
-// audit compares the orders with what the processor has charged.
+// audit compares the orders with what the provider has charged.
 func (d *demo) audit(ctx context.Context) (verdict string, err error) {
 	charges, err := d.charges(ctx)
 	if err != nil {

@@ -18,7 +18,7 @@ import (
 	"github.com/onced/onced/tools/internal/child"
 )
 
-// stage has the processes of the demo: a payment service, the card processor that it calls, and
+// stage has the processes of the demo: a payment service, the payment provider that it calls, and
 // three nodes and three gateways, which scripts/cluster starts. They are in one process group, and
 // have their files in one directory.
 //
@@ -37,12 +37,12 @@ type stage struct {
 
 // The ports, counted from stage.base. Node N (1 to 3) has nodePorts+N, and so on.
 const (
-	portsUsed     = 12
-	nodePorts     = 0
-	raftPorts     = 3
-	gatewayPorts  = 6
-	servicePort   = 10
-	processorPort = 11
+	portsUsed    = 12
+	nodePorts    = 0
+	raftPorts    = 3
+	gatewayPorts = 6
+	servicePort  = 10
+	providerPort = 11
 )
 
 const (
@@ -71,21 +71,21 @@ func startStage(ctx context.Context) (s *stage, err error) {
 	if s.dir, err = os.MkdirTemp("", "onced-demo-"); err != nil {
 		return nil, errors.Join(err, s.page.Close())
 	}
-	processor, err := s.start("processor")
+	provider, err := s.start("processor")
 	if err != nil {
 		return nil, errors.Join(err, os.RemoveAll(s.dir))
 	}
-	s.group = processor.Process.Pid
+	s.group = provider.Process.Pid
 	s.cleaner = exec.Command("bash", "-c", cleanerScript, "cleaner", strconv.Itoa(s.group), s.dir)
 	s.cleaner.SysProcAttr = &syscall.SysProcAttr{Setsid: true} // it outlives the terminal
 	if s.alive, err = s.cleaner.StdinPipe(); err == nil {
 		err = s.cleaner.Start()
 	}
 	if err != nil {
-		return nil, errors.Join(err, processor.Process.Kill(), os.RemoveAll(s.dir))
+		return nil, errors.Join(err, provider.Process.Kill(), os.RemoveAll(s.dir))
 	}
 	if s.service, err = s.start(); err == nil { // without arguments, it is the payment service
-		err = errors.Join(s.awaitPort(ctx, servicePort), s.awaitPort(ctx, processorPort), s.up(ctx))
+		err = errors.Join(s.awaitPort(ctx, servicePort), s.awaitPort(ctx, providerPort), s.up(ctx))
 	}
 	if err != nil {
 		return nil, errors.Join(err, s.remove())
@@ -136,14 +136,14 @@ func (s *stage) command(name string, args ...string) *exec.Cmd {
 	database := func(name string) string { return "file:" + filepath.Join(s.dir, name) + "?_pragma=synchronous(off)" }
 	c.Env = append(c.Env,
 		"PAYMENTS_ADDR="+s.addr(servicePort), "PAYMENTS_DB="+database("payments.db"),
-		"PROCESSOR_ADDR="+s.addr(processorPort), "PROCESSOR_DB="+database("processor.db"),
+		"PROCESSOR_ADDR="+s.addr(providerPort), "PROCESSOR_DB="+database("processor.db"),
 		"ONCED_CLUSTER_DIR="+filepath.Join(s.dir, "cluster"), "ONCED_UPSTREAM=http://"+s.addr(servicePort),
 		"ONCED_SERVICE=payments", "ONCED_CLUSTER_FLAGS=--gateway-settle=/charges/outcome --gateway-namespace=shared",
 		fmt.Sprint("ONCED_HTTP_BASE=", s.base+nodePorts), fmt.Sprint("ONCED_RAFT_BASE=", s.base+raftPorts), fmt.Sprint("ONCED_GATEWAY_BASE=", s.base+gatewayPorts))
 	return c
 }
 
-// start starts the payment service, or with "processor", the card processor that it calls. Both run
+// start starts the payment service, or with "processor", the payment provider that it calls. Both run
 // until they are killed.
 func (s *stage) start(args ...string) (*exec.Cmd, error) {
 	c := s.command("bin/payments", args...)

@@ -36,7 +36,7 @@ type rowView struct {
 	Orders  int     `json:"orders"`
 	Again   int     `json:"again"`   // orders that the customer sent a second time
 	Twice   int     `json:"twice"`   // those that were charged twice
-	Longest float64 `json:"longest"` // the longest wait for an answer, in seconds
+	Longest float64 `json:"longest"` // the longest wait for a response, in seconds
 	Bars    []bar   `json:"bars"`    // orders in each half second
 }
 
@@ -67,7 +67,7 @@ func (d *demo) view() view {
 		v.Nodes = append(v.Nodes, nodeView{n.id, role})
 	}
 	for _, r := range []*row{&d.with, &d.without} {
-		v.Rows = append(v.Rows, rowView{r.name, r.answered, r.again, r.twice, r.longestWait().Seconds(), append([]bar{}, r.bars...)})
+		v.Rows = append(v.Rows, rowView{r.name, r.completed, r.again, r.twice, r.longestWait().Seconds(), append([]bar{}, r.bars...)})
 	}
 	for _, e := range d.events {
 		v.Events = append(v.Events, eventView{e.at.UnixMilli(), e.kind, e.mark, e.String()})
@@ -107,7 +107,7 @@ func (e *event) effect() string {
 	return waited + " waited, " + failed
 }
 
-const noMajorityHeadline = "Two nodes are gone. New orders wait."
+const noQuorumHeadline = "Two nodes are gone. New orders wait."
 
 // restartNodes is the detail that points to the restart button. The terminal names its key instead.
 const restartNodes = "Restart the nodes."
@@ -130,17 +130,17 @@ func (d *demo) headlineLocked(leader *node) (headline, detail string) {
 		return justCrashed.headline()
 	case loss == nil:
 		return "Kill the leader, or the service. Nobody is charged twice.", "Press a red button, and watch."
-	case election != nil && leader != nil && loss.noMajority:
+	case election != nil && leader != nil && loss.noQuorum:
 		return fmt.Sprintf("A majority is back. %s leads.", leader.id), election.effect() + "."
 	case election != nil && leader != nil:
 		return fmt.Sprintf("%s. %s took over in %.2f s.", loss.headline, leader.id, election.at.Sub(loss.at).Seconds()), election.effect() + "."
 	case leader != nil:
 		return fmt.Sprintf("%s. %s leads.", loss.headline, leader.id), ""
-	case d.hasMajorityLocked():
+	case d.hasQuorumLocked():
 		return loss.headline + ". Another takes over.", "New orders wait for it."
 	case d.countLocked(starting) > 0:
-		return noMajorityHeadline, "They are starting."
+		return noQuorumHeadline, "They are starting."
 	default:
-		return noMajorityHeadline, restartNodes
+		return noQuorumHeadline, restartNodes
 	}
 }

@@ -96,6 +96,6 @@ Priority: optional
 Homepage: https://github.com/onced/onced
 Description: replicated idempotency service
  onced makes POST requests safe to retry: a request with a key runs once, and
- every retry gets the same answer, from any node, even after a crash.
+ every retry gets the same response, from any node, even after a crash.
 `, r.Version, arch, size/1024)
 }

@@ -48,7 +48,7 @@ func TestTheScanOfAReleaseOnlyWarns(t *testing.T) {
 }
 
 // The scripts check a small module here, and scripts/release pins Go 1.99.5, which is newer than any installed Go.
-func TestTheCheckJudgesThePinnedGoWithoutDownloadingIt(t *testing.T) {
+func TestThePinnedGoIsCheckedWithoutDownloadingIt(t *testing.T) {
 	if testing.Short() {
 		t.Skip("it installs govulncheck")
 	}

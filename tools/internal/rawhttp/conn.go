@@ -1,5 +1,5 @@
-// Package rawhttp is an HTTP client that needs little processor time, for load on the same machine
-// as its servers. The caller builds requests by hand. Of an answer, it parses only what tests check.
+// Package rawhttp is an HTTP client that needs little CPU time, for load on the same machine
+// as its servers. The caller builds requests by hand. Of a response, it parses only what tests check.
 package rawhttp
 
 import (
@@ -22,15 +22,15 @@ const (
 	maxLine    = 4 << 10 // of a header line; also the size of the read buffer
 	maxHeaders = 64
 	MaxBody    = 4 << 20
-	maxHeads   = 4 // status lines for one request: up to three 1xx, and the answer
+	maxHeads   = 4 // status lines for one request: up to three 1xx, and the response
 )
 
-// ErrProtocol marks an answer that is not HTTP/1.1 with a known length. Its connection is
+// ErrProtocol marks a response that is not HTTP/1.1 with a known length. Its connection is
 // closed.
-var ErrProtocol = errors.New("answer is not usable HTTP/1.1")
+var ErrProtocol = errors.New("response is not usable HTTP/1.1")
 
-// Answer has the parts of a response that the load tool checks.
-type Answer struct {
+// Response has the parts of an HTTP response that the load tool checks.
+type Response struct {
 	Status   int
 	Replayed bool   // Idempotent-Replayed: true
 	Body     []byte // valid until the connection's next exchange
@@ -38,7 +38,7 @@ type Answer struct {
 	RetryAfter time.Duration
 }
 
-// Conn is a client's persistent connection to one node. After an error, or an answer with
+// Conn is a client's persistent connection to one node. After an error, or a response with
 // Connection: close, the next exchange connects again. If a dial fails, the next one goes to the
 // next node, as with a load balancer. No request is ever sent twice.
 //
@@ -68,28 +68,28 @@ func New(addrs []string, first int, timeout time.Duration) *Conn {
 	}
 }
 
-// Exchange sends one request and reads the answer. ctx only limits connecting: Abort
+// Exchange sends one request and reads the response. ctx only limits connecting: Abort
 // interrupts the rest.
-func (c *Conn) Exchange(ctx context.Context, request []byte) (Answer, error) {
+func (c *Conn) Exchange(ctx context.Context, request []byte) (Response, error) {
 	deadline := time.Now().Add(c.timeout)
 	socket, err := c.connected(ctx, deadline)
 	if err != nil {
-		return Answer{}, err
+		return Response{}, err
 	}
 	if err := socket.SetDeadline(deadline); err != nil {
 		c.HangUp()
-		return Answer{}, fmt.Errorf("set deadline: %w", err)
+		return Response{}, fmt.Errorf("set deadline: %w", err)
 	}
 	if _, err := socket.Write(request); err != nil {
 		c.HangUp()
-		return Answer{}, fmt.Errorf("write request: %w", err)
+		return Response{}, fmt.Errorf("write request: %w", err)
 	}
 	a, closeAfter, err := c.read()
 	if err != nil || closeAfter {
 		c.HangUp()
 	}
 	if err != nil {
-		return Answer{}, fmt.Errorf("read answer: %w", err)
+		return Response{}, fmt.Errorf("read response: %w", err)
 	}
 	return a, nil
 }
@@ -145,37 +145,37 @@ func (c *Conn) Abort() {
 	}
 }
 
-// read reads one answer. closeAfter reports whether the server closes the connection after it.
-func (c *Conn) read() (a Answer, closeAfter bool, err error) {
+// read reads one response. closeAfter reports whether the server closes the connection after it.
+func (c *Conn) read() (a Response, closeAfter bool, err error) {
 	for range maxHeads {
 		h, err := c.readHead()
 		if err != nil {
-			return Answer{}, false, err
+			return Response{}, false, err
 		}
 		if h.Status < 200 {
-			continue // an interim answer
+			continue // an interim response
 		}
 		if h.length < 0 {
-			return Answer{}, false, fmt.Errorf("%w: status %d without Content-Length", ErrProtocol, h.Status)
+			return Response{}, false, fmt.Errorf("%w: status %d without Content-Length", ErrProtocol, h.Status)
 		}
 		if cap(c.body) < h.length {
 			c.body = make([]byte, h.length)
 		}
 		h.Body = c.body[:h.length]
 		if _, err := io.ReadFull(c.reader, h.Body); err != nil {
-			return Answer{}, false, fmt.Errorf("read body of %d bytes: %w", h.length, err)
+			return Response{}, false, fmt.Errorf("read body of %d bytes: %w", h.length, err)
 		}
 		if extra := c.reader.Buffered(); extra > 0 {
-			return Answer{}, false, fmt.Errorf("%w: %d bytes after its end", ErrProtocol, extra)
+			return Response{}, false, fmt.Errorf("%w: %d bytes after its end", ErrProtocol, extra)
 		}
-		return h.Answer, h.closeAfter, nil
+		return h.Response, h.closeAfter, nil
 	}
-	return Answer{}, false, fmt.Errorf("%w: more than %d interim answers", ErrProtocol, maxHeads-1)
+	return Response{}, false, fmt.Errorf("%w: more than %d interim responses", ErrProtocol, maxHeads-1)
 }
 
-// head is what the status line and the headers of an answer say.
+// head is what the status line and the headers of a response say.
 type head struct {
-	Answer          // without Body
+	Response        // without Body
 	length     int  // of the body; -1 if they do not tell it
 	closeAfter bool // Connection: close
 }

@@ -23,31 +23,31 @@ import (
 // is slow.
 const patience = 20 * time.Second
 
-// parse reads one answer from text, byte by byte.
-func parse(text string) (Answer, bool, error) {
+// parse reads one response from text, byte by byte.
+func parse(text string) (Response, bool, error) {
 	c := New([]string{""}, 0, patience)
 	c.reader.Reset(iotest.OneByteReader(strings.NewReader(text)))
 	return c.read()
 }
 
-func TestAnswerIsRead(t *testing.T) {
+func TestResponseIsRead(t *testing.T) {
 	const body = `{"id":"1"}`
 	tests := []struct {
 		name, text string
-		want       Answer
+		want       Response
 		last       bool
 	}{
-		{"with body", "HTTP/1.1 201 Created\r\nContent-Length: 10\r\n\r\n" + body, Answer{Status: 201, Body: []byte(body)}, false},
-		{"without reason", "HTTP/1.1 409\r\nContent-Length: 0\r\n\r\n", Answer{Status: 409}, false},
-		{"replayed", "HTTP/1.1 201 Created\r\nIdempotent-Replayed: true\r\nContent-Length: 10\r\n\r\n" + body, Answer{Status: 201, Replayed: true, Body: []byte(body)}, false},
-		{"refused", "HTTP/1.1 503 Service Unavailable\r\nRetry-After: 7\r\nContent-Length: 0\r\n\r\n", Answer{Status: 503, RetryAfter: 7 * time.Second}, false},
-		{"not replayed", "HTTP/1.1 201 Created\r\nIdempotent-Replayed: false\r\nContent-Length: 0\r\n\r\n", Answer{Status: 201}, false},
-		{"names in any case, values in any space", "HTTP/1.1 201 Created\r\ncontent-length:10 \r\nIDEMPOTENT-REPLAYED:\ttrue\r\n\r\n" + body, Answer{Status: 201, Replayed: true, Body: []byte(body)}, false},
-		{"bare line ends", "HTTP/1.1 201 Created\nContent-Length: 10\n\n" + body, Answer{Status: 201, Body: []byte(body)}, false},
-		{"no content", "HTTP/1.1 204 No Content\r\n\r\n", Answer{Status: 204}, false},
-		{"last on its connection", "HTTP/1.1 503 Service Unavailable\r\nConnection: Close\r\nContent-Length: 0\r\n\r\n", Answer{Status: 503}, true},
-		{"after an interim one", "HTTP/1.1 103 Early Hints\r\nLink: </x>\r\n\r\nHTTP/1.1 201 Created\r\nContent-Length: 10\r\n\r\n" + body, Answer{Status: 201, Body: []byte(body)}, false},
-		{"same length twice", "HTTP/1.1 201 Created\r\nContent-Length: 10\r\nContent-Length: 10\r\n\r\n" + body, Answer{Status: 201, Body: []byte(body)}, false},
+		{"with body", "HTTP/1.1 201 Created\r\nContent-Length: 10\r\n\r\n" + body, Response{Status: 201, Body: []byte(body)}, false},
+		{"without reason", "HTTP/1.1 409\r\nContent-Length: 0\r\n\r\n", Response{Status: 409}, false},
+		{"replayed", "HTTP/1.1 201 Created\r\nIdempotent-Replayed: true\r\nContent-Length: 10\r\n\r\n" + body, Response{Status: 201, Replayed: true, Body: []byte(body)}, false},
+		{"refused", "HTTP/1.1 503 Service Unavailable\r\nRetry-After: 7\r\nContent-Length: 0\r\n\r\n", Response{Status: 503, RetryAfter: 7 * time.Second}, false},
+		{"not replayed", "HTTP/1.1 201 Created\r\nIdempotent-Replayed: false\r\nContent-Length: 0\r\n\r\n", Response{Status: 201}, false},
+		{"names in any case, values in any space", "HTTP/1.1 201 Created\r\ncontent-length:10 \r\nIDEMPOTENT-REPLAYED:\ttrue\r\n\r\n" + body, Response{Status: 201, Replayed: true, Body: []byte(body)}, false},
+		{"bare line ends", "HTTP/1.1 201 Created\nContent-Length: 10\n\n" + body, Response{Status: 201, Body: []byte(body)}, false},
+		{"no content", "HTTP/1.1 204 No Content\r\n\r\n", Response{Status: 204}, false},
+		{"last on its connection", "HTTP/1.1 503 Service Unavailable\r\nConnection: Close\r\nContent-Length: 0\r\n\r\n", Response{Status: 503}, true},
+		{"after an interim one", "HTTP/1.1 103 Early Hints\r\nLink: </x>\r\n\r\nHTTP/1.1 201 Created\r\nContent-Length: 10\r\n\r\n" + body, Response{Status: 201, Body: []byte(body)}, false},
+		{"same length twice", "HTTP/1.1 201 Created\r\nContent-Length: 10\r\nContent-Length: 10\r\n\r\n" + body, Response{Status: 201, Body: []byte(body)}, false},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -66,7 +66,7 @@ func TestAnswerIsRead(t *testing.T) {
 	}
 }
 
-func TestUnusableAnswerIsRefused(t *testing.T) {
+func TestUnusableResponseIsRefused(t *testing.T) {
 	const ok = "HTTP/1.1 200 OK\r\n"
 	tests := []struct{ name, text string }{
 		{"other protocol", "SSH-2.0-OpenSSH\r\n\r\n"},
@@ -85,7 +85,7 @@ func TestUnusableAnswerIsRefused(t *testing.T) {
 		{"line without colon", ok + "nonsense\r\n\r\n"},
 		{"endless line", ok + "X: " + strings.Repeat("x", maxLine) + "\r\n\r\n"},
 		{"endless head", ok + strings.Repeat("X: y\r\n", maxHeaders+1) + "\r\n"},
-		{"endless interim answers", strings.Repeat("HTTP/1.1 102 Processing\r\n\r\n", maxHeads+1)},
+		{"endless interim responses", strings.Repeat("HTTP/1.1 102 Processing\r\n\r\n", maxHeads+1)},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -104,7 +104,7 @@ func TestUnusableAnswerIsRefused(t *testing.T) {
 	})
 }
 
-func TestCutOffAnswerIsAnError(t *testing.T) {
+func TestCutOffResponseIsAnError(t *testing.T) {
 	const whole = "HTTP/1.1 201 Created\r\nContent-Length: 10\r\n\r\n0123456789"
 	for length := range len(whole) {
 		a, _, err := parse(whole[:length])
@@ -118,7 +118,7 @@ func TestCutOffAnswerIsAnError(t *testing.T) {
 }
 
 // get sends a GET request to a test server.
-func get(t *testing.T, c *Conn, path string) (Answer, error) {
+func get(t *testing.T, c *Conn, path string) (Response, error) {
 	t.Helper()
 	return c.Exchange(t.Context(), []byte("GET "+path+" HTTP/1.1\r\nHost: test\r\n\r\n"))
 }
@@ -153,7 +153,7 @@ func TestConnectionIsKept(t *testing.T) {
 		path := "/" + strings.Repeat("x", 1+i*3)
 		a, err := get(t, c, path)
 		if err != nil || a.Status != 200 || string(a.Body) != path {
-			t.Fatalf("answer %+v, error %v; want 200 %s", a, err, path)
+			t.Fatalf("response %+v, error %v; want 200 %s", a, err, path)
 		}
 	}
 	if n := accepted(); n != 1 {
@@ -178,7 +178,7 @@ func TestClosedConnectionIsRedialled(t *testing.T) {
 	}{{"/last", false}, {"/", false}, {"/cut", true}, {"/", false}} {
 		a, err := get(t, c, step.path)
 		if (err != nil) != step.fails {
-			t.Fatalf("%s: answer %+v, error %v", step.path, a, err)
+			t.Fatalf("%s: response %+v, error %v", step.path, a, err)
 		}
 	}
 	if n := accepted(); n != 3 {
@@ -196,11 +196,11 @@ func TestNextNodeIsDialledWhenOneIsDown(t *testing.T) {
 		t.Fatalf("error %v; want that of a refused dial", err)
 	}
 	if a, err := get(t, c, "/"); err != nil || a.Status != 200 {
-		t.Errorf("answer %+v, error %v; want one from the other node", a, err)
+		t.Errorf("response %+v, error %v; want one from the other node", a, err)
 	}
 }
 
-// silent starts a server that never answers. asked receives a value for each request.
+// silent starts a server that never responds. asked receives a value for each request.
 func silent(t *testing.T) (addr string, asked <-chan struct{}) {
 	t.Helper()
 	arrived, release := make(chan struct{}, 16), make(chan struct{})
@@ -220,7 +220,7 @@ func TestSilentServerTimesOut(t *testing.T) {
 		t.Errorf("error %v; want %v", err, os.ErrDeadlineExceeded)
 	}
 	if c.socket != nil {
-		t.Error("the connection is kept: a late answer would be taken for the next one's")
+		t.Error("the connection is kept: a late response would be taken for the next one's")
 	}
 }
 

@@ -82,7 +82,7 @@ func (s *System) connectEtcd(endpoints []string, leases *etcdLeases) (Conn, erro
 }
 
 // etcdLeader returns the index of the endpoint that reports itself as leader. It need not look for
-// nodes that lag behind: a node of etcd answers a create once it has applied it, and all before it.
+// nodes that lag behind: a node of etcd responds to a create once it has applied it, and all before it.
 // System.AwaitCalm has sent a create to every node before it calls this.
 func (s *System) etcdLeader(ctx context.Context, endpoints []string) (int, error) {
 	client, err := clientv3.New(s.etcdConfig(endpoints))

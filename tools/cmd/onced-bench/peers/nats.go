@@ -39,7 +39,7 @@ func startNATS(_ context.Context, s *System, binary, dir string) error {
 	for i := range nodes {
 		name := fmt.Sprintf("j%d", i+1)
 		config := filepath.Join(dir, name+".conf")
-		// Without sync_interval always, an answer may not be on any disk yet.
+		// Without sync_interval always, a response may not be on any disk yet.
 		text := fmt.Sprintf("server_name: %s\nlisten: \"127.0.0.1:%d\"\njetstream { store_dir: %q, sync_interval: always }\n"+
 			"cluster { name: compared, listen: \"127.0.0.1:%d\", routes: [%s] }\n",
 			name, ports[i], filepath.Join(dir, name), ports[nodes+i], strings.Join(routes, ", "))
@@ -127,7 +127,7 @@ func (c retryingNATS) Create(ctx context.Context, key string, value []byte) ([]b
 }
 
 // natsLeader returns the index of the leader of the bucket's stream. It returns an error
-// if another node lags behind, since there would be no majority without the leader.
+// if another node lags behind, since there would be no quorum without the leader.
 func (s *System) natsLeader(ctx context.Context, urls string) (int, error) {
 	c, err := s.connectNATS(ctx, urls)
 	if err != nil {

@@ -2,7 +2,7 @@
 //
 // All of them store a value under a key only if the key has none. Servers run on free
 // loopback ports with their data in the caller's directory, and are configured to sync
-// each write before they answer.
+// each write before they respond.
 package peers
 
 import (
@@ -30,7 +30,7 @@ const (
 // Peer is a system to compare with.
 type Peer struct {
 	Name     string
-	Majority bool   // whether an answered create is on the disks of a majority of nodes
+	Majority bool   // whether an acknowledged create is on the disks of a majority of nodes
 	Shared   bool   // whether its library sends concurrent operations on one connection; if not, it has a pool
 	Setting  string // the configuration, and how a create works
 	Failover string // when a new leader takes over, and what the client does until then; empty for one node

@@ -17,7 +17,7 @@ func findRedis(ctx context.Context, t Tools) (string, error) {
 	return t.findOrInstall(ctx, "redis-server", func() (string, error) { return exec.LookPath("redis-server") })
 }
 
-// startRedis starts a single Redis. Like onced, it syncs its log before it answers.
+// startRedis starts a single Redis. Like onced, it syncs its log before it responds.
 func startRedis(_ context.Context, s *System, binary, dir string) error {
 	ports, err := freePorts(1)
 	if err != nil {

@@ -3,7 +3,7 @@
 //
 //	service NODE
 //
-// NODE is the URL of a node. The service prints the address that it listens on. It answers each
+// NODE is the URL of a node. The service prints the address that it listens on. It responds to each
 // request with the number of requests that have reached its handler, and its process id.
 package main
 

@@ -1,5 +1,5 @@
 // Command upstream is the service behind the gateway in the tests. It records each request, and
-// answers as its path says: see behave.
+// responds as its path says: see behave.
 //
 //	upstream ADDR
 //
@@ -80,7 +80,7 @@ func (s *service) gate(path string) chan struct{} {
 	return s.gates[path]
 }
 
-// serve records a request once it has read the body. The answer says how often its key was seen.
+// serve records a request once it has read the body. The response says how often its key was seen.
 func (s *service) serve(w http.ResponseWriter, r *http.Request) {
 	body, _ := io.ReadAll(r.Body)
 	h := hit{
@@ -103,11 +103,11 @@ func (s *service) behave(w http.ResponseWriter, r *http.Request, text string) {
 	switch path := r.URL.Path; {
 	case strings.HasPrefix(path, "/held"):
 		<-s.gate(path)
-		answer(w, text)
+		respond(w, text)
 	case strings.HasPrefix(path, "/takes/"):
 		took, _ := time.ParseDuration(strings.TrimPrefix(path, "/takes/"))
 		time.Sleep(took)
-		answer(w, text)
+		respond(w, text)
 	case path == "/slow":
 		w.Header().Set("Content-Length", fmt.Sprint(len(text)))
 		flush(w, text[:3])
@@ -130,7 +130,7 @@ func (s *service) behave(w http.ResponseWriter, r *http.Request, text string) {
 		w.WriteHeader(http.StatusEarlyHints)
 		w.WriteHeader(http.StatusProcessing)
 		w.Header().Del("Link")
-		answer(w, text)
+		respond(w, text)
 	case path == "/chunks":
 		flush(w, text)
 		<-s.gate(path)
@@ -146,17 +146,17 @@ func (s *service) behave(w http.ResponseWriter, r *http.Request, text string) {
 		flush(w, text)
 	case path == "/trailers":
 		w.Header().Set("Trailer", "X-Sum")
-		answer(w, text)
+		respond(w, text)
 		w.Header().Set("X-Sum", "1")
 	case path == "/upgrade":
 		echo(w)
 	default:
-		answer(w, text)
+		respond(w, text)
 	}
 }
 
-// answer sends a complete answer. The gateway records some of its headers, and not others.
-func answer(w http.ResponseWriter, text string) {
+// respond sends a complete response. The gateway records some of its headers, and not others.
+func respond(w http.ResponseWriter, text string) {
 	h := w.Header()
 	h["Link"] = []string{"<a>; rel=x", "<b>; rel=y"}
 	h.Set("Location", "/things/1")

@@ -1,11 +1,11 @@
-// This file checks the answers that the simulated clients got against onced's promises.
+// This file checks the responses that the simulated clients got against onced's promises.
 //
 // A claim that is granted has a fence, a number higher than all before it, and lasts for its lease.
 // Its holder ends it with complete, release or fail. If the lease expires first, the key is granted
 // again, or with the policy block it stays blocked until its record expires.
 //
-// The type call (workload.go) is a request with its answer. It was sent at begin, and answered at
-// end. c.fence is the fence that it sent, and c.record what the answer said. c.record.Repeated marks
+// The type call (workload.go) is a request with its response. It was sent at begin, and its response came at
+// end. c.fence is the fence that it sent, and c.record what the response said. c.record.Repeated marks
 // a grant that the same attempt has asked for before. The verb "local" is a get that may be outdated.
 
 package simulation
@@ -22,13 +22,13 @@ import (
 // are spare.
 const earlyMargin = 2*maxClockError + maxFaultDelay + 20*time.Millisecond
 
-// judge checks all calls, key by key. The times of calls are simulated. So it knows exactly which
-// call was answered before another began, and when leases end.
+// checkCalls checks all calls, key by key. The times of calls are simulated. So it knows exactly which
+// call got a response before another began, and when leases end.
 //
 // Some faults make cluster time stand still, and then jump ahead (timeMayStandStill). A lease that
-// was granted meanwhile ends early. judge does not report what can be due to that, but counts it in
+// was granted meanwhile ends early. checkCalls does not report what can be due to that, but counts it in
 // w.excused.
-func (w *world) judge() {
+func (w *world) checkCalls() {
 	if len(w.violations) > 0 {
 		return // the run may have been cut short
 	}
@@ -44,23 +44,23 @@ func (w *world) judge() {
 	for _, key := range keys {
 		calls := byKey[key]
 		slices.SortStableFunc(calls, func(a, b *call) int { return cmp.Compare(a.begin, b.begin) })
-		w.judgeStatus(calls)
+		w.checkStatus(calls)
 		switch key[0] { // the workload names its keys c1, p1-0, k1 and so on
 		case 'c': // POST /create
-			w.judgeCreates(key, slices.DeleteFunc(calls, func(c *call) bool { return c.verb != "create" }))
+			w.checkCreates(key, slices.DeleteFunc(calls, func(c *call) bool { return c.verb != "create" }))
 			continue
-		case 'p', 't': // a purchase, a checkout, or the late field tickets.seat, which package check judges
+		case 'p', 't': // a purchase, a checkout, or the late field tickets.seat, which package check covers
 			continue
 		}
 		// All other keys are those of the Key API.
-		w.judgeGrants(key, calls)
-		w.judgeResponses(key, calls)
-		w.judgeNotes(key, calls)
+		w.checkGrants(key, calls)
+		w.checkResponses(key, calls)
+		w.checkNotes(key, calls)
 	}
-	w.judgeFences()
+	w.checkFences()
 }
 
-// allowedProblems are the errors with which each verb may be answered.
+// allowedProblems are the errors with which each verb may fail.
 var allowedProblems = map[string]string{
 	"create":   "unavailable key-reused duplicate-resource response-not-kept",
 	"delete":   "unavailable conflict",           // until the nodes have agreed on their feature level
@@ -82,8 +82,8 @@ var allowedProblems = map[string]string{
 	"duplicates":   "unavailable conflict not-found",
 }
 
-// judgeStatus checks that every error is one of allowedProblems.
-func (w *world) judgeStatus(calls []*call) {
+// checkStatus checks that every error is one of allowedProblems.
+func (w *world) checkStatus(calls []*call) {
 	for _, c := range calls {
 		if c.is("internal") && w.damagedDisks[c.node] {
 			continue // the node has detected that its disk is damaged, and is about to exit
@@ -94,15 +94,15 @@ func (w *world) judgeStatus(calls []*call) {
 		if c.verb == "local" && c.is("unavailable") && slices.ContainsFunc(w.loads[c.node], span{c.begin, c.end}.overlaps) {
 			continue // the node was loading its keys
 		}
-		if c.answer != nil && c.answer.status/100 != 2 && !slices.Contains(strings.Fields(allowedProblems[c.verb]), c.answer.problem) {
-			w.violate("an answer that there is none of: %v: %s", c, c.answer.body)
+		if c.response != nil && c.response.status/100 != 2 && !slices.Contains(strings.Fields(allowedProblems[c.verb]), c.response.problem) {
+			w.violate("an undefined response: %v: %s", c, c.response.body)
 		}
 	}
 }
 
-// judgeCreates checks that a key has one response, for one payload. Package check judges the resources
+// checkCreates checks that a key has one response, for one payload. Package check verifies the resources
 // and their unique values.
-func (w *world) judgeCreates(key string, calls []*call) {
+func (w *world) checkCreates(key string, calls []*call) {
 	var first, duplicate *call // the first 201, and the first recorded duplicate
 	for _, c := range calls {
 		switch {
@@ -110,11 +110,11 @@ func (w *world) judgeCreates(key string, calls []*call) {
 			first = c
 		case c.is("duplicate-resource") && duplicate == nil:
 			duplicate = c
-		case c.ok() && (string(c.answer.body) != string(first.answer.body)):
+		case c.ok() && (string(c.response.body) != string(first.response.body)):
 			w.violate("two responses for one key: %v; %v", first, c)
 		}
 		// Each payload names its key and variant, such as "c7a", and the response repeats the payload.
-		if c.ok() && !strings.Contains(string(c.answer.body), `"`+key+c.variant+`"`) {
+		if c.ok() && !strings.Contains(string(c.response.body), `"`+key+c.variant+`"`) {
 			w.violate("the response of another payload: %v", c)
 		}
 	}
@@ -122,7 +122,7 @@ func (w *world) judgeCreates(key string, calls []*call) {
 		return
 	}
 	if duplicate != nil && duplicate.variant == first.variant {
-		w.violate("a key was answered both ways: %v; %v", first, duplicate)
+		w.violate("a key got both kinds of response: %v; %v", first, duplicate)
 	}
 	for _, c := range calls {
 		if c.variant == first.variant && c.is("key-reused") {
@@ -133,7 +133,7 @@ func (w *world) judgeCreates(key string, calls []*call) {
 
 // grant is a granted claim, and what its holder did with it.
 type grant struct {
-	*call                  // the first claim that was answered with this fence
+	*call                  // the first claim that got this fence
 	leaseEnd time.Duration // the earliest time at which its lease may end
 	givenUp  time.Duration // when its holder first sent complete, release or fail; otherwise never
 }
@@ -171,8 +171,8 @@ func grants(calls []*call) (all []*grant) {
 }
 
 // earliestGrant returns the earliest time at which the claim that c got may have been granted. If
-// the answer repeats a grant, that may have been at an earlier call of the same attempt,
-// which got no answer.
+// the response repeats a grant, that may have been at an earlier call of the same attempt,
+// which got no response.
 func earliestGrant(calls []*call, c *call) time.Duration {
 	first := c.begin
 	for _, other := range calls {
@@ -183,16 +183,16 @@ func earliestGrant(calls []*call, c *call) time.Duration {
 	return first
 }
 
-// judgeGrants checks that one attempt at a time holds the key.
-func (w *world) judgeGrants(key string, calls []*call) {
+// checkGrants checks that one attempt at a time holds the key.
+func (w *world) checkGrants(key string, calls []*call) {
 	all := grants(calls)
-	w.judgeSharedFences(calls, all)
-	w.judgeTakeovers(key, all)
+	w.checkSharedFences(calls, all)
+	w.checkTakeovers(key, all)
 }
 
-// judgeSharedFences checks that no two attempts get the same fence. It compares only new grants: one
+// checkSharedFences checks that no two attempts get the same fence. It compares only new grants: one
 // that says Repeated has the fence of an earlier one. Calls without an attempt id are each an attempt.
-func (w *world) judgeSharedFences(calls []*call, all []*grant) {
+func (w *world) checkSharedFences(calls []*call, all []*grant) {
 	for _, c := range calls {
 		if !c.granted() || c.record.Repeated {
 			continue
@@ -206,16 +206,16 @@ func (w *world) judgeSharedFences(calls []*call, all []*grant) {
 	}
 }
 
-// judgeTakeovers checks that a claim is granted only after the lease of the one before has ended,
+// checkTakeovers checks that a claim is granted only after the lease of the one before has ended,
 // unless the holder has ended that claim itself. With the policy block, the record must have
 // expired, too.
-func (w *world) judgeTakeovers(key string, all []*grant) {
+func (w *world) checkTakeovers(key string, all []*grant) {
 	for i := 1; i < len(all); i++ {
 		g, next := all[i-1], all[i]
 		if g.givenUp < next.end {
 			continue // its holder has ended it, or tried to
 		}
-		// next was granted at next.end at the latest, when its answer arrived.
+		// next was granted at next.end at the latest, when its response arrived.
 		tooSoon := next.end < g.leaseEnd-earlyMargin
 		blocked := g.block && next.end < g.leaseEnd+g.ttl-earlyMargin
 		// A jump of cluster time can end a lease or a short ttl early, but not longTTL, which outlasts the run.
@@ -231,9 +231,9 @@ func (w *world) judgeTakeovers(key string, all []*grant) {
 	}
 }
 
-// judgeNotes checks the notes that clients attach to abandoned claims. Every read must show the
+// checkNotes checks the notes that clients attach to abandoned claims. Every read must show the
 // note, from when it was acknowledged until the claim is completed.
-func (w *world) judgeNotes(key string, calls []*call) {
+func (w *world) checkNotes(key string, calls []*call) {
 	noted := map[uint64]*call{} // by fence: the first acknowledged note
 	for _, c := range calls {
 		if c.verb == "note" && c.ok() && (noted[c.fence] == nil || c.end < noted[c.fence].end) {
@@ -254,16 +254,16 @@ func (w *world) judgeNotes(key string, calls []*call) {
 	}
 }
 
-// judgeResponses checks that a response, once acknowledged or seen, is the same at every
+// checkResponses checks that a response, once acknowledged or seen, is the same at every
 // node until it expires.
-func (w *world) judgeResponses(key string, calls []*call) {
+func (w *world) checkResponses(key string, calls []*call) {
 	senders := map[string]*call{} // by body: the first call that sent it
 	for _, c := range calls {
 		if c.verb == "complete" && senders[c.sent] == nil {
 			senders[c.sent] = c
 		}
 	}
-	// A sighting is an answer that showed a response. Calls between from and till must agree with it.
+	// A sighting is a call that saw the recorded response. Calls between from and till must agree with it.
 	type sighting struct {
 		body       string
 		sentAt     time.Duration // when the complete began that sent body
@@ -306,10 +306,10 @@ func (w *world) judgeResponses(key string, calls []*call) {
 	}
 }
 
-// agrees reports whether c's answer is possible if the key is completed with body under
+// agrees reports whether c's response is possible if the key is completed with body under
 // fence.
 func (c *call) agrees(body string, fence uint64) bool {
-	if c.answer == nil || c.is("unavailable") || c.is("internal") {
+	if c.response == nil || c.is("unavailable") || c.is("internal") {
 		return true
 	}
 	sameResponse := c.record.Response != nil && c.record.Response.Body == body && c.record.Fence == fence
@@ -327,14 +327,14 @@ func (c *call) agrees(body string, fence uint64) bool {
 		isRepeat := c.sent == body && c.fence == fence // of the complete that recorded body
 		return c.is("stale-fence") && !isRepeat
 	case "release":
-		return c.answer.status == 204 || c.is("stale-fence")
+		return c.response.status == 204 || c.is("stale-fence")
 	}
 	return c.is("stale-fence")
 }
 
-// judgeFences checks that a grant has a higher fence than all grants that were answered before its
+// checkFences checks that a grant has a higher fence than all grants that got a response before its
 // call began, whatever their keys.
-func (w *world) judgeFences() {
+func (w *world) checkFences() {
 	var all []*call
 	for _, c := range w.calls {
 		if c.granted() && !c.record.Repeated {
@@ -343,7 +343,7 @@ func (w *world) judgeFences() {
 	}
 	byEnd := slices.SortedStableFunc(slices.Values(all), func(a, b *call) int { return cmp.Compare(a.end, b.end) })
 	slices.SortStableFunc(all, func(a, b *call) int { return cmp.Compare(a.begin, b.begin) })
-	var highest *call // the grant with the highest fence of those answered before c began
+	var highest *call // the grant with the highest fence of those acknowledged before c began
 	i := 0
 	for _, c := range all {
 		for ; i < len(byEnd) && byEnd[i].end < c.begin; i++ {

@@ -13,11 +13,11 @@ import (
 	"github.com/onced/onced/tools/chaos/report"
 )
 
-// judge checks a history against onced's promises, writes the report into dir and prints the
+// checkAndReport checks a history against onced's promises, writes the report into dir and prints the
 // verdict. A broken promise is a finding, and makes the error errInvalid.
-func judge(ctx context.Context, h *history.History, dir string, to streams) error {
-	fmt.Fprintf(to.progress, "judging %d calls\n", len(h.Calls))
-	verdict := check.Judge(ctx, h, check.Options{})
+func checkAndReport(ctx context.Context, h *history.History, dir string, to streams) error {
+	fmt.Fprintf(to.progress, "checking %d calls\n", len(h.Calls))
+	verdict := check.History(ctx, h, check.Options{})
 	if err := report.Write(dir, h, verdict); err != nil {
 		return err
 	}
@@ -43,7 +43,7 @@ func printVerdict(w io.Writer, h *history.History, verdict *check.Verdict, dir s
 			withEvidence++
 		}
 	}
-	fmt.Fprintf(w, "%s: %d calls on %d keys, %d not answered; seed %d\n", verdict.Outcome, verdict.Calls.All, verdict.Keys, verdict.Calls.Unanswered, h.Run.Seed)
+	fmt.Fprintf(w, "%s: %d calls on %d keys, %d without a response; seed %d\n", verdict.Outcome, verdict.Calls.All, verdict.Keys, verdict.Calls.WithoutResponse, h.Run.Seed)
 	fmt.Fprintf(w, "%d faults, %d with evidence; longest time without a success: %v\n", len(h.Faults), withEvidence, verdict.Availability.Longest.Length().Rounded())
 	printLibraryCalls(w, verdict.Library)
 	printPartitionedKeys(w, verdict.Partitioned)
