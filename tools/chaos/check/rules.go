@@ -355,7 +355,7 @@ func (ck *checker) checkNotEarly(k *keyHistory) {
 			continue
 		}
 		wasHeld := func(before *history.Call) bool {
-			return before.End < c.Begin && (showsResponse(before) || isNewGrant(before))
+			return before.End < c.Begin && (showsResponse(before) || before.IsNewGrant())
 		}
 		if !slices.ContainsFunc(k.calls[:i], wasHeld) {
 			continue // a new key
@@ -381,12 +381,7 @@ func foundKeyFree(c *history.Call) bool {
 	case c.Kind == history.Create:
 		return !c.Response.Repeated
 	}
-	return isNewGrant(c)
-}
-
-// isNewGrant reports whether c was granted a claim that its attempt did not have yet.
-func isNewGrant(c *history.Call) bool {
-	return c.Kind == history.Claim && c.Response != nil && c.Response.Status == 201 && !c.Response.Repeated
+	return c.IsNewGrant()
 }
 
 // showsResponse reports whether c's result shows that the key had a recorded response.
@@ -403,7 +398,7 @@ func showsResponse(c *history.Call) bool {
 // that c found the key free. It records that as a finding.
 func (ck *checker) endedEarly(k *keyHistory, before, c *history.Call) bool {
 	a, ttl := before.Response, shortestTTL(k)
-	withinLease := isNewGrant(before) && !ck.mayHaveExpired(before.Begin, before.Lease, c.End)
+	withinLease := before.IsNewGrant() && !ck.mayHaveExpired(before.Begin, before.Lease, c.End)
 	made := recordedAt(k, a.Digest)
 	switch {
 	case showsResponse(before) && !ck.mayBeGone(k, made, ttl, c.End):
@@ -491,7 +486,7 @@ type grantSpan struct {
 func (ck *checker) checkFences() {
 	var all []grantSpan
 	for _, c := range ck.h.Calls {
-		if isNewGrant(c) {
+		if c.IsNewGrant() {
 			all = append(all, grantSpan{c, nil, c.Response.Fence, c.Begin, c.End})
 		}
 	}

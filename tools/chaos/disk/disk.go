@@ -23,6 +23,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"golang.org/x/sys/unix"
+
+	"github.com/onced/onced/tools/internal/wait"
 )
 
 // Disk is a mounted file system.
@@ -143,9 +145,7 @@ func unmount(ctx context.Context, dir string) (err error) {
 		if err = unix.Unmount(dir, 0); !errors.Is(err, unix.EBUSY) {
 			break
 		}
-		select {
-		case <-time.After(100 * time.Millisecond):
-		case <-ctx.Done():
+		if wait.For(ctx, 100*time.Millisecond) != nil {
 			return fmt.Errorf("unmount %s: %w", dir, ctx.Err())
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/tools/chaos/disk"
+	"github.com/onced/onced/tools/internal/wait"
 )
 
 // This file has the faults of disks and files. Inject (inject.go) runs each, and heals it when it
@@ -28,7 +29,7 @@ func diskFull(ctx context.Context, f *injection) error {
 	if err != nil {
 		return err
 	}
-	if err := wait(ctx, f.hold/2); err != nil {
+	if err := wait.For(ctx, f.hold/2); err != nil {
 		return err
 	}
 	if err := n.Kill(ctx); err != nil {
@@ -37,7 +38,7 @@ func diskFull(ctx context.Context, f *injection) error {
 	if err := n.Start(); err != nil {
 		return err
 	}
-	if err := wait(ctx, f.hold/2); err != nil {
+	if err := wait.For(ctx, f.hold/2); err != nil {
 		return err
 	}
 	logged, err := n.Said(logOffset)
@@ -61,7 +62,7 @@ func diskStall(ctx context.Context, f *injection) error {
 	if err := f.awaitNewLeader(ctx, leader); err != nil {
 		return err
 	}
-	return wait(ctx, f.hold/2)
+	return wait.For(ctx, f.hold/2)
 }
 
 // diskSlow makes a node's disk hang for 60 ms out of every 80 ms.
@@ -72,7 +73,7 @@ func diskSlow(ctx context.Context, f *injection) error {
 	if err := f.trackStall(n, stall, err); err != nil {
 		return err
 	}
-	return wait(ctx, f.hold)
+	return wait.For(ctx, f.hold)
 }
 
 // trackStall takes the results of Freeze or Slow. It returns their error, or arranges for the stall
@@ -122,7 +123,7 @@ func powerCutNode(ctx context.Context, f *injection) error {
 	if err := f.crash(ctx, n); err != nil {
 		return err
 	}
-	return wait(ctx, f.hold/2)
+	return wait.For(ctx, f.hold/2)
 }
 
 // powerCutAll cuts the power of all nodes.
@@ -146,7 +147,7 @@ func wipeFollower(ctx context.Context, f *injection) error {
 	if err := follower.Start(); err != nil {
 		return err
 	}
-	if err := wait(ctx, f.hold); err != nil {
+	if err := wait.For(ctx, f.hold); err != nil {
 		return err
 	}
 	if f.ready(ctx, follower) {
@@ -212,7 +213,7 @@ func (f *injection) damage(ctx context.Context, corrupt func(path string) (strin
 	if err := follower.Start(); err != nil {
 		return err
 	}
-	if err := wait(ctx, f.hold); err != nil {
+	if err := wait.For(ctx, f.hold); err != nil {
 		return err
 	}
 	f.addEvidence("%s of %s %s", filepath.Base(path), follower.Name(), what)

@@ -17,6 +17,7 @@ import (
 
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/process"
+	"github.com/onced/onced/tools/internal/wait"
 )
 
 func TestMain(m *testing.M) { goleak.VerifyTestMain(m) }
@@ -53,7 +54,7 @@ func startLab(t *testing.T, tls bool) *lab {
 				_, err := m.Call(ctx, http.MethodPost, "/create", request)
 				cancel()
 				if err != nil {
-					_ = wait(load, pollEvery)
+					_ = wait.For(load, pollEvery)
 				}
 			}
 		})

@@ -120,16 +120,6 @@ func (f *injection) heal(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// wait waits for d or until ctx ends.
-func wait(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
 func (f *injection) randomNode() *Node { return f.Nodes[f.chance.IntN(len(f.Nodes))] }
 
 func (c *Cluster) awaitLeader(ctx context.Context) (*Node, error) {

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/internal/tests/netns"
+	"github.com/onced/onced/tools/internal/wait"
 )
 
 // This file has the faults of the network. A link is one direction between two hosts. Each fault
@@ -30,7 +31,7 @@ func partitionNode(ctx context.Context, f *injection) error {
 	if _, err := f.cut(ctx, netns.Both(n.Host, f.net.Everyone(n.Host)...)...); err != nil {
 		return err
 	}
-	return wait(ctx, f.hold)
+	return wait.For(ctx, f.hold)
 }
 
 // cutLeaderLinks cuts the links that choose returns for the leader, and waits until another node
@@ -47,7 +48,7 @@ func (f *injection) cutLeaderLinks(ctx context.Context, choose func(leader *netn
 	if err := f.awaitNewLeader(ctx, victim); err != nil {
 		return err
 	}
-	return wait(ctx, f.hold/2)
+	return wait.For(ctx, f.hold/2)
 }
 
 // partitionLeader cuts the leader off from its peers and the clients.
@@ -69,7 +70,7 @@ func partitionPeers(ctx context.Context, f *injection) error {
 	if err := f.awaitNewLeader(ctx, leader); err != nil {
 		return err
 	}
-	return wait(ctx, f.hold/2)
+	return wait.For(ctx, f.hold/2)
 }
 
 // partitionDeaf drops the packets from the peers to the leader, but not those to the
@@ -113,7 +114,7 @@ func partitionBridge(ctx context.Context, f *injection) error {
 	}
 	// This fails if the cut has already deposed the leader.
 	_ = f.callAny(ctx, http.MethodPost, "/v1/cluster/transfer", fmt.Sprintf(`{"to":%q}`, to.Name()), leader)
-	return wait(ctx, f.hold)
+	return wait.For(ctx, f.hold)
 }
 
 // peerLinks returns all links between nodes.
@@ -132,7 +133,7 @@ func loss(ctx context.Context, f *injection) error {
 	if _, err := f.trackLinkFault(fmt.Sprintf("were lost, one of %.0f", 1/share), trouble, err); err != nil {
 		return err
 	}
-	return wait(ctx, f.hold)
+	return wait.For(ctx, f.hold)
 }
 
 // delay holds every packet between nodes for the same time, 5 to 65 ms.
@@ -159,7 +160,7 @@ func (f *injection) delayLinks(ctx context.Context, what string, by func() time.
 	if _, err := f.trackLinkFault(what, trouble, err); err != nil {
 		return err
 	}
-	return wait(ctx, f.hold)
+	return wait.For(ctx, f.hold)
 }
 
 // partitionKill cuts a follower off until it lags behind, cuts the power of the leader, and
@@ -175,7 +176,7 @@ func partitionKill(ctx context.Context, f *injection) error {
 	if err != nil {
 		return err
 	}
-	if err := wait(ctx, f.hold/2); err != nil {
+	if err := wait.For(ctx, f.hold/2); err != nil {
 		return err
 	}
 	if err := f.crash(ctx, leader); err != nil {
@@ -205,11 +206,11 @@ func removeCutOff(ctx context.Context, f *injection) error {
 		return err
 	}
 	f.addEvidence("%s was removed while partitioned", old)
-	if err := wait(ctx, f.hold/2); err != nil {
+	if err := wait.For(ctx, f.hold/2); err != nil {
 		return err
 	}
 	if err := heal(ctx); err != nil {
 		return err
 	}
-	return wait(ctx, f.hold/2)
+	return wait.For(ctx, f.hold/2)
 }

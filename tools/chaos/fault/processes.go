@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"net/http"
 	"time"
+
+	"github.com/onced/onced/tools/internal/wait"
 )
 
 // Each function below is one fault of processes, and lasts about as long as f.hold. Inject
@@ -17,7 +19,7 @@ func killNode(ctx context.Context, f *injection) error {
 	if err := f.kill(ctx, n); err != nil {
 		return err
 	}
-	return wait(ctx, f.hold)
+	return wait.For(ctx, f.hold)
 }
 
 // killLeader kills the leader, waits for a new one, and restarts the old one, three
@@ -35,7 +37,7 @@ func killLeader(ctx context.Context, f *injection) error {
 		if err := f.awaitNewLeader(ctx, leader); err != nil {
 			return err
 		}
-		if err := wait(ctx, f.hold/4); err != nil {
+		if err := wait.For(ctx, f.hold/4); err != nil {
 			return err
 		}
 		if err := leader.Start(); err != nil {
@@ -53,7 +55,7 @@ func killAll(ctx context.Context, f *injection) error {
 	if err := f.kill(ctx, f.Nodes...); err != nil {
 		return err
 	}
-	return wait(ctx, f.hold/2)
+	return wait.For(ctx, f.hold/2)
 }
 
 // pauseLeader pauses the leader until another node leads, and then for f.hold. When it resumes, it
@@ -70,7 +72,7 @@ func pauseLeader(ctx context.Context, f *injection) error {
 	if err := f.awaitNewLeader(ctx, leader); err != nil {
 		return err
 	}
-	return wait(ctx, f.hold)
+	return wait.For(ctx, f.hold)
 }
 
 func pauseFollower(ctx context.Context, f *injection) error {
@@ -82,7 +84,7 @@ func pauseFollower(ctx context.Context, f *injection) error {
 	if err := f.pause(follower); err != nil {
 		return err
 	}
-	return wait(ctx, f.hold)
+	return wait.For(ctx, f.hold)
 }
 
 // rollingRestart restarts one node after the other with SIGTERM, as an operator does.
@@ -146,7 +148,7 @@ func parkedRequest(ctx context.Context, f *injection) error {
 	}
 	began := time.Now()
 	if err == nil {
-		err = wait(ctx, f.hold/2)
+		err = wait.For(ctx, f.hold/2)
 	}
 	// On a busy machine, a process runs on for some milliseconds after SIGSTOP. A read that it served
 	// meanwhile came before the claim, and proves nothing.
@@ -182,7 +184,7 @@ func pauseKill(ctx context.Context, f *injection) error {
 	if err := f.pause(behind); err != nil {
 		return err
 	}
-	if err := wait(ctx, f.hold/2); err != nil {
+	if err := wait.For(ctx, f.hold/2); err != nil {
 		return err
 	}
 	if err := f.crash(ctx, leader); err != nil {

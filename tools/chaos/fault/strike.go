@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/internal/tests/netns"
+	"github.com/onced/onced/tools/internal/wait"
 )
 
 // strike is a fault that stays until its caller heals it. Package measure uses strikes to time how
@@ -77,7 +78,7 @@ func fromStrike(inject func(context.Context, *injection, *Node) error) func(cont
 		if err := inject(ctx, f, leader); err != nil {
 			return err
 		}
-		return wait(ctx, f.hold*2/3)
+		return wait.For(ctx, f.hold*2/3)
 	}
 }
 

@@ -19,6 +19,9 @@ const (
 	DuplicatesPath  = RemoveFieldPath + "/duplicates?limit=1000"
 )
 
+// SeatName returns the name of seat number n.
+func SeatName(n int) string { return fmt.Sprintf("s%d", n) }
+
 // SearchPath returns the path of a search for a seat.
 func SearchPath(seat string) string {
 	return "/resources?" + url.Values{"unique": {LateField}, "value": {seat}}.Encode()

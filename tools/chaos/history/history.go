@@ -185,6 +185,11 @@ func (c *Call) Ambiguous() bool {
 // OK reports whether the call succeeded.
 func (c *Call) OK() bool { return c.Response != nil && c.Response.Status/100 == 2 }
 
+// IsNewGrant reports whether c was granted a claim that its attempt did not have yet.
+func (c *Call) IsNewGrant() bool {
+	return c.Kind == Claim && c.Response != nil && c.Response.Status == 201 && !c.Response.Repeated
+}
+
 // LibraryTook returns how long the caller of the library waited for its result or its error.
 func (c *Call) LibraryTook() Nano {
 	if c.Response == nil {

@@ -2,7 +2,6 @@ package load
 
 import (
 	"context"
-	"fmt"
 	"net/http"
 	"slices"
 	"time"
@@ -21,8 +20,6 @@ const (
 	// completeWithin bounds the last build of the field, after all faults are healed.
 	completeWithin = time.Minute
 )
-
-func seatName(n int) string { return fmt.Sprintf("s%d", n) }
 
 // playLateField runs the operator and the bookers until ctx ends.
 func (l *Load) playLateField(ctx context.Context) {
@@ -110,7 +107,7 @@ func (s *script) keepBooking() {
 	for ; s.ctx.Err() == nil; s.pause() {
 		switch {
 		case s.chance.withPercent(30):
-			s.callWithRetries(s.search(seatName(s.chance.below(seats))))
+			s.callWithRetries(s.search(history.SeatName(s.chance.below(seats))))
 		case len(booked) == keptBookings:
 			if i := s.chance.below(len(booked)); booked[i].callWithRetries(booked[i].deleteResource(booked[i].id)).OK() {
 				booked = slices.Delete(booked, i, i+1)
@@ -118,7 +115,7 @@ func (s *script) keepBooking() {
 		default:
 			var wanted []string
 			for range 1 + s.chance.below(3) {
-				wanted = append(wanted, seatName(s.chance.below(seats)))
+				wanted = append(wanted, history.SeatName(s.chance.below(seats)))
 			}
 			b := s.newResourceScript(s.ctx, s.client)
 			if c := b.callWithRetries(b.book(wanted...)); c.OK() {
@@ -138,8 +135,8 @@ func (l *Load) readBackField(ctx context.Context) {
 		s.callAt(node, final(s.listDuplicates()))
 	}
 	for n := 0; n < seats && ctx.Err() == nil; n++ {
-		s.callWithRetries(final(s.search(seatName(n))))
+		s.callWithRetries(final(s.search(history.SeatName(n))))
 		b := l.newResourceScript(ctx, 0)
-		b.callWithRetries(final(b.book(seatName(n))))
+		b.callWithRetries(final(b.book(history.SeatName(n))))
 	}
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/tools/chaos/history"
+	"github.com/onced/onced/tools/internal/wait"
 )
 
 // apiNamespace is the namespace of API callers without a credential.
@@ -48,10 +49,7 @@ type callBuilder func(Node) (*history.Call, request)
 func (s *script) pause() { s.sleep(s.chance.around(s.cfg.Pause)) }
 
 func (s *script) sleep(d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-s.ctx.Done():
-	}
+	_ = wait.For(s.ctx, d)
 }
 
 // concurrently runs do n times at once and waits.

@@ -17,6 +17,7 @@ import (
 
 	"github.com/onced/onced/gateway"
 	"github.com/onced/onced/tools/chaos/history"
+	"github.com/onced/onced/tools/internal/wait"
 )
 
 // This file has the service behind the gateways (Upstream), and the routes that lead to it.
@@ -160,10 +161,7 @@ func (u *Upstream) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 
 // sleep waits for d or until Close.
 func (u *Upstream) sleep(d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-u.closing.Done():
-	}
+	_ = wait.For(u.closing, d)
 }
 
 func unquoted(key string) string {

@@ -266,7 +266,7 @@ func heldDuring(k *keyHistory, c *history.Call) bool {
 		switch x.Kind {
 		case history.Claim:
 			leaseCovers := x.End < c.Begin && c.End+margin < x.Begin+x.Lease
-			held = held || isNewGrant(x) && leaseCovers
+			held = held || x.IsNewGrant() && leaseCovers
 		case history.Complete, history.Release, history.Fail:
 			if x.OK() && x.Begin <= c.End {
 				return false
@@ -276,16 +276,12 @@ func heldDuring(k *keyHistory, c *history.Call) bool {
 	return held
 }
 
-func isNewGrant(c *history.Call) bool {
-	return c.Kind == history.Claim && c.Response != nil && c.Response.Status == 201 && !c.Response.Repeated
-}
-
 // fenceBack gives a grant a lower fence than an earlier grant had.
 func fenceBack(p *planter) bool {
 	var all []*history.Call
 	for _, k := range p.keys {
 		for _, c := range k.calls {
-			if isNewGrant(c) {
+			if c.IsNewGrant() {
 				all = append(all, c)
 			}
 		}
@@ -305,10 +301,10 @@ func fenceBack(p *planter) bool {
 func fenceTwice(p *planter) bool {
 	var first *history.Call
 	return p.changeFirstFit(func(_ *keyHistory, c *history.Call) bool {
-		if isNewGrant(c) && first == nil {
+		if c.IsNewGrant() && first == nil {
 			first = c
 		}
-		return isNewGrant(c) && first.Of() != c.Of()
+		return c.IsNewGrant() && first.Of() != c.Of()
 	}, func(_ *keyHistory, c *history.Call) { c.Response.Fence = first.Response.Fence })
 }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/internal/protocol"
+	"github.com/onced/onced/tools/internal/wait"
 )
 
 // customer is a customer of the OAuth shop (oauth.go), and buys one order after another. All customers
@@ -94,7 +95,7 @@ func (c *customer) pay(ctx context.Context, o *order) {
 		case c.settled && withPercent(25):
 			c.cancel(ctx, o)
 		}
-		sleep(ctx, randomTime(100*time.Millisecond, 500*time.Millisecond))
+		_ = wait.For(ctx, randomTime(100*time.Millisecond, 500*time.Millisecond))
 	}
 }
 
@@ -134,7 +135,7 @@ func (c *customer) revisit(ctx context.Context) {
 				c.send(ctx, o, o.path, "")
 				break
 			}
-			sleep(ctx, 500*time.Millisecond)
+			_ = wait.For(ctx, 500*time.Millisecond)
 		}
 	}
 }

@@ -26,6 +26,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/tools/chaos/fault"
+	"github.com/onced/onced/tools/internal/wait"
 )
 
 // ErrViolated is returned if a customer was treated wrongly.
@@ -141,15 +142,15 @@ func (s *site) runCustomers(ctx context.Context, p plan) error {
 			}
 		})
 	}
-	sleep(doorsOpen, s.Length)
+	_ = wait.For(doorsOpen, s.Length)
 	for end := time.Now().Add(overtime); s.missing(p) != "" && time.Now().Before(end) && doorsOpen.Err() == nil; {
-		sleep(doorsOpen, 200*time.Millisecond)
+		_ = wait.For(doorsOpen, 200*time.Millisecond)
 	}
 	closeDoors()
 	defer time.AfterFunc(overtime, func() { giveUp(nil) }).Stop()
 	all.Wait()
 	if restoreErr == nil {
-		sleep(ctx, lateWithin)
+		_ = wait.For(ctx, lateWithin)
 	}
 	return errors.Join(restoreErr, ctx.Err())
 }
@@ -188,10 +189,3 @@ func (s *site) report(p plan, out io.Writer) error {
 func withPercent(percent int) bool { return rand.IntN(100) < percent }
 
 func randomTime(least, most time.Duration) time.Duration { return least + rand.N(most-least) }
-
-func sleep(ctx context.Context, d time.Duration) {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-}

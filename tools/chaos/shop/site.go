@@ -20,6 +20,7 @@ import (
 	"github.com/onced/onced/internal/tests/loopback"
 	"github.com/onced/onced/tools/chaos/node"
 	"github.com/onced/onced/tools/internal/child"
+	"github.com/onced/onced/tools/internal/wait"
 )
 
 // site has the processes of a shop: the nodes, two gateways, and the service behind them. It kills
@@ -85,7 +86,7 @@ func (s *site) start(ctx context.Context, kind, addr string, command []string) e
 		if conn, err := net.Dial("tcp", addr); err == nil {
 			return conn.Close()
 		}
-		sleep(ctx, 20*time.Millisecond)
+		_ = wait.For(ctx, 20*time.Millisecond)
 	}
 	output, err := process.Said(0) // its log, from the start
 	return errors.Join(fmt.Errorf("the %s does not listen: %s", kind, strings.TrimSpace(output)), err, ctx.Err())
@@ -102,7 +103,7 @@ func (s *site) close() {
 // Every third time it pauses the process instead.
 func (s *site) injectFaults(ctx context.Context, kind string, maxDown time.Duration) {
 	for i := 0; ; i++ {
-		sleep(ctx, randomTime(500*time.Millisecond, 3*time.Second))
+		_ = wait.For(ctx, randomTime(500*time.Millisecond, 3*time.Second))
 		if ctx.Err() != nil {
 			return
 		}
@@ -127,7 +128,7 @@ func (s *site) injectFault(ctx context.Context, kind string, onlyPause bool, len
 		return err
 	}
 	s.tally("a " + kind + " " + how)
-	sleep(ctx, length)
+	_ = wait.For(ctx, length)
 	return heal()
 }
 
@@ -141,13 +142,13 @@ const restored = "the cluster restored from a backup"
 // is asked about every cancellation, and its responses would hide a wrong decision of the cluster.
 func (s *site) restoreOften(ctx, whileOpen context.Context) error {
 	var backups []string
-	sleep(whileOpen, s.Length/4)
+	_ = wait.For(whileOpen, s.Length/4)
 	for whileOpen.Err() == nil {
 		backups = append(backups, filepath.Join(s.Dir, fmt.Sprint("backup-", len(backups))))
 		if err := s.backUp(ctx, backups[len(backups)-1]); err != nil {
 			return err
 		}
-		sleep(whileOpen, randomTime(time.Second, 4*time.Second))
+		_ = wait.For(whileOpen, randomTime(time.Second, 4*time.Second))
 		age := 0
 		if withPercent(25) { // take any backup, perhaps one from before an earlier restore
 			age = rand.IntN(len(backups))
@@ -156,7 +157,7 @@ func (s *site) restoreOften(ctx, whileOpen context.Context) error {
 			return err
 		}
 		s.tally(restored)
-		sleep(whileOpen, randomTime(5*time.Second, 20*time.Second))
+		_ = wait.For(whileOpen, randomTime(5*time.Second, 20*time.Second))
 	}
 	return nil
 }
@@ -171,7 +172,7 @@ func (s *site) backUp(ctx context.Context, file string) (err error) {
 		if err = s.command(ctx, "backup", "--addr", s.Cluster.Nodes[0].HTTPAddr, file); err == nil {
 			return nil
 		}
-		sleep(ctx, time.Second)
+		_ = wait.For(ctx, time.Second)
 	}
 	return err
 }

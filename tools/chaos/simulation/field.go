@@ -151,15 +151,13 @@ const (
 	seats        = 60
 )
 
-func seatName(n int) string { return fmt.Sprintf("s%d", n) }
-
 // keepBooking creates resources with seats, searches for seats, and deletes its resources, until the load ends.
 func (c *client) keepBooking() {
 	var booked []*call
 	for n := 0; !isClosed(c.stop); n++ {
 		switch {
 		case c.dice.happens(0.1):
-			c.search(seatName(c.dice.below(seats)))
+			c.search(history.SeatName(c.dice.below(seats)))
 		case c.dice.happens(0.2) && len(booked) > 0:
 			c.search(booked[c.dice.below(len(booked))].seats[0])
 		case c.dice.below(keptBookings) < len(booked)-keptBookings/2:
@@ -184,7 +182,7 @@ func (c *client) keepBooking() {
 func (c *client) book(key string) (created *call) {
 	var wanted []string
 	for range 1 + c.dice.below(3) {
-		wanted = append(wanted, seatName(c.dice.below(seats)))
+		wanted = append(wanted, history.SeatName(c.dice.below(seats)))
 	}
 	r := request{method: http.MethodPost, path: "/create", key: key, body: map[string]any{"data": map[string]any{"tickets": history.Tickets(wanted), "of": key + "a"}}}
 	for range 3 {
@@ -207,7 +205,7 @@ func (c *client) completeField() {
 		return c.addField(c.anyHost()).ok() && !slices.ContainsFunc(c.all(), func(h *host) bool { return !c.listDuplicates(h).showsComplete() })
 	})
 	for n := 0; n < seats && !c.violated(); n++ {
-		if found := c.search(seatName(n)); !found.ok() {
+		if found := c.search(history.SeatName(n)); !found.ok() {
 			c.violate("with all well again a search fails: %v", found)
 		}
 	}

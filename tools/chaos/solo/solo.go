@@ -20,6 +20,7 @@ import (
 	"github.com/onced/onced/gateway"
 	"github.com/onced/onced/tools/chaos/history"
 	"github.com/onced/onced/tools/chaos/load"
+	"github.com/onced/onced/tools/internal/wait"
 )
 
 // ttl is the retention of records that set none themselves. It is short, so that some
@@ -149,9 +150,7 @@ func (n *node) awaitReady(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, readyWithin)
 	defer cancel()
 	for err := n.cluster.Ready(); err != nil; err = n.cluster.Ready() {
-		select {
-		case <-time.After(time.Millisecond):
-		case <-ctx.Done():
+		if wait.For(ctx, time.Millisecond) != nil {
 			return fmt.Errorf("wait for node: %w: %w", err, ctx.Err())
 		}
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/onced/onced/tools/chaos/fault"
 	"github.com/onced/onced/tools/chaos/history"
+	"github.com/onced/onced/tools/internal/wait"
 )
 
 // failLeadersUntilDone injects one fault after the other until ctx ends, and returns their number. It
@@ -44,7 +45,7 @@ func (f *failover) firstRead(ctx context.Context) (history.Nano, error) {
 		if err == nil && f.hasSuccessor(ctx, survivor) {
 			return f.now(), nil
 		}
-		if sleep(ctx, 10*time.Millisecond) != nil {
+		if wait.For(ctx, 10*time.Millisecond) != nil {
 			return 0, fmt.Errorf("no node took over from %s within %v", f.from, failoverWithin)
 		}
 	}

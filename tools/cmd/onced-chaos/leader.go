@@ -12,6 +12,7 @@ import (
 	"github.com/onced/onced/tools/chaos/fault"
 	"github.com/onced/onced/tools/chaos/history"
 	"github.com/onced/onced/tools/internal/child"
+	"github.com/onced/onced/tools/internal/wait"
 )
 
 // This file makes a leader fail, and prints the table of failovers.
@@ -66,7 +67,7 @@ func beginFailover(ctx context.Context, cluster *fault.Cluster, kind leaderFault
 	if err := cluster.AwaitCalm(ctx); err != nil {
 		return nil, err
 	}
-	if err := sleep(ctx, calmFor); err != nil {
+	if err := wait.For(ctx, calmFor); err != nil {
 		return nil, err
 	}
 	struck, err := cluster.Strike(context.WithoutCancel(ctx), kind.strike) // half a kill would never be healed
@@ -87,7 +88,7 @@ func (f *failover) finish(ctx context.Context, awaitCommit func(context.Context)
 	committed, err := awaitCommit(bound)
 	if err == nil {
 		f.took = committed - f.at
-		err = sleep(ctx, downFor)
+		err = wait.For(ctx, downFor)
 	}
 	if leader := f.cluster.Leadership(ctx).Leader; leader != nil {
 		f.to = leader.ID

@@ -22,6 +22,8 @@ import (
 	"syscall"
 
 	"github.com/alecthomas/kong"
+
+	"github.com/onced/onced/tools/internal/cli"
 )
 
 // Exit statuses. A run that could not be checked is inconclusive.
@@ -73,26 +75,11 @@ type commands struct {
 // run is main without the process: it writes results to stdout and progress to stderr. It
 // returns errInvalid if something is proven wrong, and another error if that is unknown.
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
-	var c commands
-	printedHelp := false
-	parser, err := kong.New(&c,
+	err := cli.Run(ctx, &commands{}, args, streams{out: stdout, progress: stderr},
 		kong.Name("onced-chaos"),
 		kong.Description("Faults for a onced cluster, and the check of what its clients saw. Exit status: 0 valid, 1 INVALID, 2 inconclusive or not run."),
 		kong.Writers(stdout, stderr),
-		kong.Exit(func(int) { printedHelp = true }),
 	)
-	if err != nil {
-		return fmt.Errorf("build command line: %w", err)
-	}
-	command, err := parser.Parse(args)
-	switch {
-	case printedHelp:
-		return nil
-	case err != nil:
-		return fmt.Errorf("read arguments: %w", err)
-	}
-	command.BindTo(ctx, (*context.Context)(nil))
-	err = command.Run(streams{out: stdout, progress: stderr})
 	if ctx.Err() != nil && statusOf(err) == exitInconclusive {
 		return fmt.Errorf("interrupted: %w", err)
 	}

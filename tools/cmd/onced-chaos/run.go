@@ -20,6 +20,7 @@ import (
 	"github.com/onced/onced/tools/chaos/history"
 	"github.com/onced/onced/tools/chaos/load"
 	"github.com/onced/onced/tools/internal/product"
+	"github.com/onced/onced/tools/internal/wait"
 )
 
 // runCommand runs a cluster of real processes under load and faults. It records every call, response
@@ -351,7 +352,7 @@ func (r *activeRun) underLoad(ctx context.Context, kinds []string) history.Nano 
 const burstEvery = 10 * time.Second
 
 func (r *activeRun) sendBursts(ctx context.Context) {
-	for n := 0; sleep(ctx, burstEvery) == nil; n++ {
+	for n := 0; wait.For(ctx, burstEvery) == nil; n++ {
 		r.load.Burst(ctx, n)
 	}
 }
@@ -362,7 +363,7 @@ func (r *activeRun) sendBursts(ctx context.Context) {
 func (r *activeRun) injectFaults(ctx context.Context, kinds []string) error {
 	until := r.startedAt.Add(r.Duration)
 	if len(kinds) == 0 {
-		_ = sleep(ctx, time.Until(until)) // if ctx ends, the caller gives the run up
+		_ = wait.For(ctx, time.Until(until)) // if ctx ends, the caller gives the run up
 		return nil
 	}
 	unproven := slices.Clone(kinds) // those without evidence so far
@@ -399,7 +400,7 @@ func without(kinds, those []string) []string {
 // inject runs a step and reports whether there is evidence of an effect. If it returns an error,
 // the cluster is still broken, and no further fault may be injected.
 func (r *activeRun) inject(ctx context.Context, step fault.Step) (effective bool, err error) {
-	if sleep(ctx, step.Pause) != nil {
+	if wait.For(ctx, step.Pause) != nil {
 		return false, nil
 	}
 	e := r.cluster.Inject(ctx, r.startedAt, step)
@@ -452,7 +453,7 @@ func (r *activeRun) fail(format string, args ...any) {
 const progressEvery = 5 * time.Second
 
 func (r *activeRun) showProgress(ctx context.Context) {
-	for sleep(ctx, progressEvery) == nil {
+	for wait.For(ctx, progressEvery) == nil {
 		made, responses := r.load.Calls()
 		r.say("%d calls, %d with a response", made, responses)
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/onced/onced/internal/cert"
 	"github.com/onced/onced/tools/chaos/history"
 	"github.com/onced/onced/tools/chaos/load"
+	"github.com/onced/onced/tools/internal/wait"
 )
 
 // statusClient asks the nodes who leads during a run, and whether their states are equal at its
@@ -33,18 +34,6 @@ func (c *statusClient) close() { c.http.CloseIdleConnections() }
 
 // probeEvery is how often awaitEqualIndexes asks.
 const probeEvery = 50 * time.Millisecond
-
-// sleep waits for d or until ctx ends.
-func sleep(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
-}
 
 // clusterStatus is part of GET /v1/cluster.
 type clusterStatus struct {
@@ -109,7 +98,7 @@ func watchLeaders(ctx context.Context, nodes []load.Node, ask func(context.Conte
 					record(&history.Leader{At: clock(), Node: node, Term: current.Term})
 				}
 				mu.Unlock()
-				if sleep(ctx, watchEvery) != nil {
+				if wait.For(ctx, watchEvery) != nil {
 					return
 				}
 			}
@@ -164,7 +153,7 @@ func (c *statusClient) awaitEqualIndexes(ctx context.Context, nodes []load.Node,
 		if allEqual {
 			return nil
 		}
-		if sleep(ctx, probeEvery) != nil {
+		if wait.For(ctx, probeEvery) != nil {
 			return errors.New("the nodes did not come to hold as much as each other")
 		}
 	}

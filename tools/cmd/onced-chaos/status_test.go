@@ -8,6 +8,7 @@ import (
 
 	"github.com/onced/onced/tools/chaos/history"
 	"github.com/onced/onced/tools/chaos/load"
+	"github.com/onced/onced/tools/internal/wait"
 )
 
 func TestAPausedNodeDoesNotDelayTheRecordOfTheNextLeader(t *testing.T) {
@@ -19,7 +20,7 @@ func TestAPausedNodeDoesNotDelayTheRecordOfTheNextLeader(t *testing.T) {
 		ask := func(ctx context.Context, n load.Node) clusterStatus {
 			switch {
 			case n.ID == "n1":
-				_ = sleep(ctx, watchTimeout)
+				_ = wait.For(ctx, watchTimeout)
 				return clusterStatus{}
 			case time.Since(began) < elected:
 				return clusterStatus{"n1", 1}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/tools/internal/rawhttp"
+	"github.com/onced/onced/tools/internal/wait"
 )
 
 // demo is what the terminal and the browser show: the state of three nodes, what happened to them,
@@ -97,10 +98,7 @@ func (d *demo) watch(ctx context.Context, n *node) {
 			err = json.Unmarshal(a.Body, &view)
 		}
 		d.update(n, view, err)
-		select {
-		case <-time.After(watchInterval):
-		case <-ctx.Done():
-		}
+		_ = wait.For(ctx, watchInterval)
 	}
 }
 

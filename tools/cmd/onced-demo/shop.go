@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/tools/internal/rawhttp"
+	"github.com/onced/onced/tools/internal/wait"
 )
 
 const (
@@ -197,10 +198,7 @@ func (d *demo) send(ctx context.Context, r *row, number int, card string, conns 
 			break
 		}
 		d.countRefusal(r)
-		select {
-		case <-time.After(refusedWait):
-		case <-ctx.Done():
-		}
+		_ = wait.For(ctx, refusedWait)
 	}
 	now := time.Now()
 	d.mu.Lock()

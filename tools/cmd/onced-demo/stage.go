@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/tools/internal/child"
+	"github.com/onced/onced/tools/internal/wait"
 )
 
 // stage has the processes of the demo: a payment service, the payment provider that it calls, and
@@ -90,10 +91,7 @@ func startStage(ctx context.Context) (s *stage, err error) {
 	if err != nil {
 		return nil, errors.Join(err, s.remove())
 	}
-	select {
-	case <-time.After(prefillTime):
-	case <-ctx.Done():
-	}
+	_ = wait.For(ctx, prefillTime)
 	return s, nil
 }
 
@@ -162,9 +160,7 @@ func (s *stage) awaitPort(ctx context.Context, port int) error {
 		if err == nil {
 			return c.Close()
 		}
-		select {
-		case <-time.After(10 * time.Millisecond):
-		case <-ctx.Done():
+		if wait.For(ctx, 10*time.Millisecond) != nil {
 			return fmt.Errorf("start the payment service: %w", err)
 		}
 	}
