@@ -109,12 +109,12 @@ func checkRecord(t *testing.T, record *Record) {
 	if record.Response == nil || record.Response.BodyDropped {
 		return
 	}
-	encoded, err := record.Response.encode()
+	body, err := record.Response.encode()
 	if err != nil {
 		t.Fatalf("the response cannot be sent: %v", err)
 	}
 	var sent responseBody
-	if err := json.Unmarshal(encoded, &sent); err != nil {
+	if err := json.Unmarshal(encoded(body), &sent); err != nil {
 		t.Fatal(err)
 	}
 	again, err := sent.decode()
@@ -131,13 +131,14 @@ func FuzzEncodeResponse(f *testing.F) {
 	f.Add([]byte("\u2028\u2029<>&\"\\\n\x7f"), "\xff")
 	f.Fuzz(func(t *testing.T, body []byte, header string) {
 		r := &Response{Status: 200, Header: http.Header{"Link": {header}}, Body: body}
-		encoded, err := r.encode()
+		out, err := r.encode()
 		if err != nil {
 			if utf8.ValidString(header) {
 				t.Errorf("it cannot be sent: %v", err)
 			}
 			return
 		}
+		encoded := encoded(out)
 		if most := 4*(len(body)+2)/3 + 6*len(header) + 100; len(encoded) > most {
 			t.Errorf("%d bytes became %d", len(body), len(encoded))
 		}

@@ -83,12 +83,12 @@ type responseBody struct {
 	Digest      string              `json:"digest,omitempty"`
 }
 
-// encode returns the JSON of r. Headers whose names differ only in case are merged.
-func (r *Response) encode() (json.RawMessage, error) {
+// encode returns r as it is sent. Headers whose names differ only in case are merged.
+func (r *Response) encode() (*responseBody, error) {
 	if r == nil {
 		return nil, errors.New("there is no response")
 	}
-	out := responseBody{Status: r.Status, Headers: map[string][]string{}, BodyDropped: r.BodyDropped}
+	out := &responseBody{Status: r.Status, Headers: map[string][]string{}, BodyDropped: r.BodyDropped}
 	for _, name := range slices.Sorted(maps.Keys(r.Header)) {
 		values := r.Header[name]
 		if !utf8.ValidString(strings.Join(values, ",")) {
@@ -99,17 +99,14 @@ func (r *Response) encode() (json.RawMessage, error) {
 			out.Headers[canonical] = append(out.Headers[canonical], values...)
 		}
 	}
-	if r.BodyDropped {
-		return protocol.EncodeJSON(out)
-	}
-	text, inBase64 := string(r.Body), base64.StdEncoding.EncodeToString(r.Body)
-	// Text that needs many escapes is shorter in base64.
-	if quoted, err := protocol.EncodeJSON(text); err == nil && utf8.Valid(r.Body) && len(quoted) <= len(inBase64)+len(`""`) {
+	switch text := string(r.Body); {
+	case r.BodyDropped:
+	case utf8.Valid(r.Body) && len(encoded(text)) <= base64.StdEncoding.EncodedLen(len(text))+len(`""`): // text with many escapes is shorter in base64
 		out.Body = &text
-	} else {
-		out.BodyBase64 = &inBase64
+	default:
+		out.BodyBase64 = new(base64.StdEncoding.EncodeToString(r.Body))
 	}
-	return protocol.EncodeJSON(out)
+	return out, nil
 }
 
 func (b *responseBody) decode() (*Response, error) {
