@@ -29,6 +29,8 @@ def why_not_done(result: Any) -> BaseException | None:
     parts, seen = [result], set()
     while not lazy and parts:
         result = parts.pop()
+        if type(result) in (str, int, float):  # most parts of a large result, and the checks below are slow
+            continue
         # A file, an HTTP response and a database cursor are iterators too, but the result of work.
         iterator = isinstance(result, (Iterator, AsyncIterator)) and not (hasattr(result, "read") or hasattr(result, "fetchall"))
         lazy = iterator or inspect.isawaitable(result) or isinstance(result, futures.Future)
