@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// discard is a ResponseWriter that ignores the answer.
+// discard is a ResponseWriter that ignores the response.
 type discard struct{ header http.Header }
 
 func (d discard) Header() http.Header         { return d.header }

@@ -131,7 +131,7 @@ function openDialog(r, action, button, consequence, submit) {
   at("settle").className = action;
   at("question").textContent = actions[action];
   put(at("subject"), [title(r), pairs(owner(r))]);
-  at("answer").hidden = at("answer").disabled = action !== "done";
+  at("response").hidden = at("response").disabled = action !== "done";
   at("check").hidden = at("check").disabled = action !== "check";
   at("ledger").hidden = action === "check" || !r.route;
   at("confirm").textContent = button;
