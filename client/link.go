@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"io"
 	"net/http"
 	"strings"
 	"sync/atomic"
@@ -135,21 +134,15 @@ func (c *Client) openLink(ctx context.Context, n *node, l *nodeLink) *link.Clien
 		return nil
 	}
 	l.host = req.URL.Hostname()
-	req.Header = http.Header{"Connection": {"Upgrade"}, "Upgrade": {link.Protocol}, "Content-Type": {"application/json"}}
+	req.Header.Set("Content-Type", "application/json")
 	if l.token != "" {
 		req.Header.Set("Authorization", "Bearer "+l.token)
 	}
-	resp, err := n.http.Do(req)
+	open, err := link.Upgrade(req, n.http.Do)
 	if err != nil {
 		return nil
 	}
-	conn, upgraded := resp.Body.(io.ReadWriteCloser)
-	if !upgraded {
-		resp.Body.Close()
-		return nil
-	}
-	open := link.NewClient(conn)
-	if open.Ping(ctx) != nil { // a proxy may pass on the upgrade, but not the frames
+	if open.Ping(ctx) != nil {
 		open.Close()
 		return nil
 	}

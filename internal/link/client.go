@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/http"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -39,6 +40,23 @@ var ErrUnsent = errors.New("the link does not accept the request")
 var ErrFull = fmt.Errorf("%w: too many are in flight", ErrUnsent)
 
 var errBroken = errors.New("the connection broke before the response")
+
+// Upgrade sends r, a GET, as a request for a link. A proxy may pass on the upgrade but not the frames, so
+// ping the link before you use it.
+func Upgrade(r *http.Request, send func(*http.Request) (*http.Response, error)) (*Client, error) {
+	r.Header.Set("Connection", "Upgrade")
+	r.Header.Set("Upgrade", Protocol)
+	res, err := send(r)
+	if err != nil {
+		return nil, err
+	}
+	conn, upgraded := res.Body.(io.ReadWriteCloser)
+	if !upgraded {
+		res.Body.Close()
+		return nil, fmt.Errorf("a proxy may not pass on upgrades: the response to Upgrade: %s is %s", Protocol, res.Status)
+	}
+	return NewClient(conn), nil
+}
 
 // NewClient returns a Client for conn, the body of a 101. Call Retire or Close after use.
 func NewClient(conn io.ReadWriteCloser) *Client {
