@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync/atomic"
 	"time"
+
+	"github.com/onced/onced/internal/protocol"
 )
 
 // An overloaded node refuses new keys, with a Retry-After of 2 s or more. A refusal costs it almost half as much
@@ -20,12 +22,9 @@ import (
 //
 // Only a call's own refusal holds it back. So renewals, completions and replays, which nodes do not refuse, never wait.
 
-// The Retry-After of such a refusal is in this range. With 1 s, a node only has too many requests in flight.
-const shortestOverload, longestOverload = 2 * time.Second, 30 * time.Second
-
 // isOverload reports whether e is an overloaded node's refusal of a new key.
 func (e *Error) isOverload() bool {
-	return e.Status == http.StatusServiceUnavailable && e.Is(ErrOverloaded) && e.RetryAfter >= shortestOverload && e.RetryAfter <= longestOverload
+	return e.Status == http.StatusServiceUnavailable && e.Is(ErrOverloaded) && e.RetryAfter >= protocol.MinOverloadPause && e.RetryAfter <= protocol.MaxOverloadPause
 }
 
 // holds are the Retry-Afters that one call obeys.
@@ -74,7 +73,7 @@ func (c *Client) overloadPause(retryAfter, left time.Duration, waited bool) time
 	switch left -= responseMargin; {
 	case retryAfter <= left:
 		return retryAfter
-	case waited || left < shortestOverload:
+	case waited || left < protocol.MinOverloadPause:
 		return forever
 	}
 	return left/2 + time.Duration(min(1, c.jitter())*float64(left/2))

@@ -19,13 +19,8 @@ import (
 	"github.com/onced/onced/internal/protocol"
 )
 
-const (
-	// minOverloadPause is the least Retry-After of such a refusal, in seconds. With 1, a node only has too many
-	// requests in flight, which can pass in a moment.
-	minOverloadPause = 2
-	// lately is how long claims avoid a node after its last refusal.
-	lately = 10 * time.Second
-)
+// lately is how long claims avoid a node after its last refusal.
+const lately = 10 * time.Second
 
 // noteOverload records that n has refused the claim of s.
 func (s *search) noteOverload(n *node, r *refusal) {

@@ -186,7 +186,7 @@ func TestTheRefusalOfAnOverloadedNodeReachesTheCaller(t *testing.T) {
 			key, sentAt := fmt.Sprint(i), time.Now()
 			if _, err := c.Begin(t.Context(), claimOf(key), 0); err != nil {
 				p := respond.ProblemOf(err)
-				if !p.Is(protocol.Overloaded) || p.RetryAfter < minOverloadPause || time.Since(sentAt) > 3*time.Second || nodes[0].record(key) != nil {
+				if !p.Is(protocol.Overloaded) || p.RetryAfter < 2 || time.Since(sentAt) > 3*time.Second || nodes[0].record(key) != nil {
 					t.Errorf("after %v, the claim got %+v", time.Since(sentAt), p)
 				}
 				return

@@ -9,6 +9,7 @@ import (
 	"os"
 	"strconv"
 	"strings"
+	"time"
 )
 
 // Problem is an error response (RFC 9457). Its type is urn:onced:<Slug>. Each kind of error is in the
@@ -133,6 +134,10 @@ var (
 		Detail: "the upstream sends requests back to this gateway: set the upstream to the service itself",
 		Help:   "The request passed through this service's gateway twice. Set `upstream` to the service itself."})
 )
+
+// The Retry-After with which an overloaded node refuses a new key is in this range. With 1 s, a node
+// only has too many requests in flight, which can pass in a moment.
+const MinOverloadPause, MaxOverloadPause = 2 * time.Second, 30 * time.Second
 
 // ProblemType is the prefix of every type, and ProblemMedia the media type of a problem.
 const (

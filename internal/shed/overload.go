@@ -3,6 +3,8 @@ package shed
 import (
 	"math/rand/v2"
 	"time"
+
+	"github.com/onced/onced/internal/protocol"
 )
 
 // These are waits on the clock of a line.
@@ -65,7 +67,7 @@ func (o *overload) refuses(now, joinedAt time.Time) bool {
 }
 
 // The pause of a refused caller is at least minPause, and at most maxPause.
-const minPause, maxPause = 2 * time.Second, 30 * time.Second
+const minPause, maxPause = protocol.MinOverloadPause, protocol.MaxOverloadPause
 
 // refuse notes a refusal at a node that stores rate keys a second, and returns the caller's pause.
 //

@@ -67,7 +67,7 @@ var mayImport = map[string]struct{ code, tests string }{
 	"internal/logging":     {tests: "fsm"},
 	"internal/loglimit":    {},
 	"internal/protocol":    {code: "internal/limits"},
-	"internal/shed":        {},
+	"internal/shed":        {code: "internal/protocol"},
 	"internal/timers":      {},
 	"internal/yield":       {},
 	"internal/tests":       {code: "api api/respond cluster cluster/status fsm internal", tests: "client"}, // it starts nodes

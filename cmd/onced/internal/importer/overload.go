@@ -6,6 +6,8 @@ import (
 	"time"
 
 	"github.com/onced/onced/client"
+	"github.com/onced/onced/internal/holder"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // longestOverload is how long a record waits for an overloaded cluster.
@@ -18,13 +20,11 @@ func (c *Cluster) storePatiently(ctx, running context.Context, r record, o *Outc
 	for began := time.Now(); ; {
 		err := c.store(ctx, r, o)
 		e, ok := errors.AsType[*client.Error](err)
-		if !ok || e.Code() != client.ErrOverloaded || e.RetryAfter < 2*time.Second || time.Since(began)+e.RetryAfter > longestOverload {
+		if !ok || e.Code() != client.ErrOverloaded || e.RetryAfter < protocol.MinOverloadPause || time.Since(began)+e.RetryAfter > longestOverload {
 			return err
 		}
 		c.overloaded.Store(true)
-		select {
-		case <-time.After(e.RetryAfter):
-		case <-running.Done():
+		if !holder.Sleep(running, e.RetryAfter) {
 			return err
 		}
 	}
