@@ -334,11 +334,7 @@ func (c *Client) check(n *node) bool {
 
 // probe reports whether n responds, with any status.
 func (c *Client) probe(ctx context.Context, n *node) bool {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, n.base+"/livez", http.NoBody)
-	if err != nil {
-		return false
-	}
-	resp, err := n.http.Do(req)
+	resp, err := n.get(ctx, "/livez")
 	if err != nil {
 		return false
 	}
@@ -346,6 +342,14 @@ func (c *Client) probe(ctx context.Context, n *node) bool {
 	n.heard()
 	_, _ = c.read(resp) // so that the connection can be reused
 	return true
+}
+
+func (n *node) get(ctx context.Context, path string) (*http.Response, error) {
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, n.base+path, http.NoBody) // a user's transport may read the body
+	if err != nil {
+		return nil, err
+	}
+	return n.http.Do(req)
 }
 
 func (n *node) heard() { n.heardAt.Store(new(time.Now())) }
@@ -382,11 +386,7 @@ func refusedOrSilent(ctx context.Context, failed *Error, took time.Duration) eve
 
 // checkReady returns an error only if n takes no connection, or itself says that it is not ready. A proxy may hide or drop /readyz.
 func (c *Client) checkReady(ctx context.Context, n *node) *Error {
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, n.base+"/readyz", http.NoBody) // a user's transport may read the body
-	if err != nil {
-		return nil
-	}
-	resp, err := n.http.Do(req)
+	resp, err := n.get(ctx, "/readyz")
 	if err != nil {
 		if failed := transportError(ctx, err); !failed.Ambiguous { // the call's own dial would fail too
 			return failed

@@ -58,7 +58,7 @@ func (g *Gateway) cancelKey(x *exchange) error {
 
 func (g *Gateway) cancelIdentified(x *exchange) error {
 	if !x.id.NamesCaller {
-		return protocol.NamespaceRequired.With("send the credential of the request to cancel: without one, callers share their keys")
+		return protocol.CancelsForNobody
 	}
 	if x.id.HasJWT {
 		g.noteUnprotected(x, x.route.cancelByJWT)

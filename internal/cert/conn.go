@@ -11,7 +11,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"syscall"
-	"time"
 )
 
 // ErrPlain is what Handshake returns for plain text on a port that only takes TLS. The caller can
@@ -87,8 +86,7 @@ func (k *Keeper) reportDistrust(c *Conn, err error) {
 		return
 	}
 	k.metrics.refused.WithLabelValues(c.port).Inc()
-	now, last := time.Now().Unix(), k.distrustLoggedAt.Load()
-	if now-last >= 60 && k.distrustLoggedAt.CompareAndSwap(last, now) {
+	if k.distrustLog.Allow("distrust") {
 		k.cfg.Log.Warn("a client rejects this node's certificate: give the client the current output of `onced cert ca`", "client", c.RemoteAddr().String(), "port", c.port, "error", alert.Err)
 	}
 }

@@ -20,7 +20,6 @@ import (
 	"encoding/pem"
 	"errors"
 	"fmt"
-	"math/big"
 	"time"
 )
 
@@ -54,11 +53,9 @@ func newAuthority(from time.Time) (authority, error) {
 	if err != nil {
 		return authority{}, fmt.Errorf("generate key: %w", err)
 	}
-	serial := rand.Text()
 	template := &x509.Certificate{
-		SerialNumber: new(big.Int).SetBytes([]byte(serial)[:16]),
-		Subject:      pkix.Name{CommonName: "onced cluster " + serial[:8]},
-		NotBefore:    from, NotAfter: from.Add(lifetime),
+		Subject:   pkix.Name{CommonName: "onced cluster " + rand.Text()[:8]},
+		NotBefore: from, NotAfter: from.Add(lifetime),
 		IsCA: true, BasicConstraintsValid: true, MaxPathLenZero: true,
 		KeyUsage: x509.KeyUsageCertSign,
 	}

@@ -7,7 +7,6 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"fmt"
-	"math/big"
 	"net"
 	"net/url"
 	"strings"
@@ -67,7 +66,6 @@ func (i *issuer) isOutdated(now time.Time) bool {
 // issue fills in what all certificates have in common, and signs with the file's first authority.
 func (i *issuer) issue(template *x509.Certificate) (*tls.Certificate, error) {
 	signer := i.file.authorities[0]
-	template.SerialNumber = new(big.Int).SetBytes([]byte(rand.Text())[:16])
 	template.NotBefore, template.NotAfter = i.made.Add(-backdated), i.made.Add(renewal+validAfterRenewal)
 	if from := signer.cert.NotBefore; from.After(template.NotBefore) {
 		template.NotBefore = from

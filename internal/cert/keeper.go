@@ -16,6 +16,8 @@ import (
 
 	"github.com/prometheus/client_golang/prometheus"
 	"github.com/prometheus/client_golang/prometheus/promauto"
+
+	"github.com/onced/onced/internal/loglimit"
 )
 
 // Config has the TLS settings of a node, or of a gateway next to a service.
@@ -58,7 +60,7 @@ type Keeper struct {
 	stop       chan struct{}
 	running    sync.WaitGroup
 
-	distrustLoggedAt atomic.Int64 // when reportDistrust last wrote to the log, in Unix seconds
+	distrustLog *loglimit.Limiter // for reportDistrust
 }
 
 // watchedFile is the cluster file, or Config.Cert with its key. It is read every 10 s, and used if changed.
@@ -77,7 +79,7 @@ func Open(cfg Config) (*Keeper, error) {
 	if cfg.now == nil {
 		cfg.now = time.Now
 	}
-	k := &Keeper{cfg: cfg, metrics: newMetrics(cfg.Metrics), stop: make(chan struct{})}
+	k := &Keeper{cfg: cfg, metrics: newMetrics(cfg.Metrics), stop: make(chan struct{}), distrustLog: loglimit.New(time.Minute)}
 	k.nodes = k.peerTLS()
 	if cfg.File != "" {
 		k.files = append(k.files, &watchedFile{name: cfg.File, read: func() ([]byte, error) { return readClusterFile(cfg.File) }, use: k.useClusterFile})

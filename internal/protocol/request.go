@@ -190,6 +190,9 @@ func Seconds(s string) (n time.Duration, valid bool) {
 // run the request that is to be cancelled.
 const CancelPath = "/.well-known/onced/cancel"
 
+// CancelsForNobody refuses a cancellation without a credential, which could cancel the key of any such caller.
+var CancelsForNobody = NamespaceRequired.With("send the credential of the request to cancel: without one, callers share their keys")
+
 // RequestToCancel returns the request that r asks to cancel. It has the headers of r, and the
 // method and path that the body of r names, since a namespace can depend on all of these. Its own
 // body is not known.

@@ -52,7 +52,7 @@ var mayImport = map[string]struct{ code, tests string }{
 	"examples": {code: "client", tests: "gateway/settlecheck"},
 	"tools":    {code: "gateway gateway/config gateway/remote api api/respond cluster cluster/status fsm client internal internal/tests"},
 
-	"internal/cert":        {code: "internal/durable internal/input"},
+	"internal/cert":        {code: "internal/durable internal/input internal/loglimit"},
 	"internal/configcheck": {},
 	"internal/dnscache":    {},
 	"internal/durable":     {},
