@@ -17,8 +17,7 @@ type Held struct {
 	Record *Record
 }
 
-// blocked reports whether nobody may claim the key until somebody settles the outcome, or x
-// expires.
+// blocked reports whether nobody may claim the key until its outcome is resolved, or x expires.
 func (x *Record) blocked() bool {
 	return x != nil && x.State == State_UNKNOWN && x.OnLapse == OnLapse_BLOCK
 }
@@ -45,7 +44,7 @@ func (t *transaction) listBlocked(recordKey []byte, blocked bool) error {
 	switch {
 	case err != nil:
 		return err
-	case blocked == (listed != nil): // for example, a key is settled before listOlderBlocked has added it
+	case blocked == (listed != nil): // for example, a key is resolved before listOlderBlocked has added it
 		return nil
 	case blocked:
 		t.meta.Blocked++

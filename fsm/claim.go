@@ -9,7 +9,7 @@ import (
 // of the cases: for example, a key that is reused for another request gives KEY_REUSED, also while
 // the first request is in flight.
 //
-// A node that gets no response sends its command again, with the same request id. That is a "copy".
+// A copy is the same command, sent again by its node (copies.go).
 // Two checks can still refuse a new grant: grantUnlessOtherToken if the request may have run under
 // another access token (subject.go), and grantUnlessDuplicate if it repeats a purchase (same.go).
 func (t *transaction) claim(s slot, c *Command) (*Outcome, error) {
@@ -80,7 +80,7 @@ func (x *Outcome) ReuseReason() string {
 // outcomes of an entry in memory at once, and a thousand of them may be about the same response.
 const smallResponse = 4 << 10
 
-// replay returns the record, with its response if that is small. Otherwise the node that responds
+// replay returns the record, with its response if that is small. Otherwise the node that serves
 // the request looks the response up.
 func (t *transaction) replay(s slot) (*Outcome, error) {
 	o := &Outcome{Code: Code_REPLAY, Record: s.rec}

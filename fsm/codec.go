@@ -13,11 +13,11 @@ import (
 // This file encodes and decodes the entries of the raft log. A node stops if an entry is corrupt, or
 // has something that it does not know.
 
-// ErrUndecodable is the error for a log entry that this binary does not understand. The node must stop: if it
+// ErrUndecodable means that this binary does not understand a log entry. The node must stop: if it
 // skipped the entry, its state would differ from that of its peers, and nobody would notice.
 var ErrUndecodable = errors.New("entry cannot be decoded")
 
-// ErrCorruptEntry is the error for a log entry that does not match its checksum. The node must stop. It is not
+// ErrCorruptEntry means that a log entry does not match its checksum. The node must stop. It is not
 // ErrCorrupt, because the store is intact, and a restart may read or receive a good copy of the entry.
 var ErrCorruptEntry = errors.New("log entry is corrupt")
 
@@ -78,6 +78,9 @@ type Withdrawn struct {
 // Withdraws reports whether c removes a response that nodes may be replaying.
 func (c *Command) Withdraws() bool { return c.Kind == Kind_FORGET || c.Kind == Kind_ERASE || c.Erase }
 
+// mayWithdraw has the kinds that ReadWithdrawn decodes. KindOf returns the first if it cannot tell.
+var mayWithdraw = []Kind{Kind_KIND_NONE, Kind_FORGET, Kind_ERASE, Kind_DELETE_RESOURCE, Kind_ROTATE_TOKEN, Kind_REVOKE_TOKEN}
+
 // ReadWithdrawn returns the time of an entry, and what it withdraws. It does not decode other
 // commands, so it accepts some entries at which Apply fails.
 func ReadWithdrawn(data []byte) (time int64, w Withdrawn, err error) {
@@ -86,7 +89,7 @@ func ReadWithdrawn(data []byte) (time int64, w Withdrawn, err error) {
 		return 0, w, err
 	}
 	for _, b := range commands {
-		if !mayBeOfKind(b, Kind_FORGET, Kind_ERASE, Kind_DELETE_RESOURCE, Kind_ROTATE_TOKEN, Kind_REVOKE_TOKEN) {
+		if !slices.Contains(mayWithdraw, KindOf(b)) {
 			continue
 		}
 		c, err := CheckCommand(b)
@@ -136,18 +139,6 @@ func encodedField(command []byte, field protowire.Number, of protowire.Type) []b
 		command = command[n:]
 	}
 	return nil
-}
-
-// mayBeOfKind reports whether an encoded command may be of one of these kinds. It reads the first
-// field only, which is the kind in every command that this program has encoded. If it is another
-// field, mayBeOfKind returns true.
-func mayBeOfKind(command []byte, kinds ...Kind) bool {
-	number, wireType, n := protowire.ConsumeTag(command)
-	if n < 0 || number != 1 || wireType != protowire.VarintType {
-		return true
-	}
-	got, n := protowire.ConsumeVarint(command[n:])
-	return n < 0 || slices.Contains(kinds, Kind(got))
 }
 
 // CheckCommand decodes a command. It returns ErrUndecodable for anything that this binary does not

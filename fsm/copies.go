@@ -30,8 +30,7 @@ func (t *transaction) mustRemember(c *Command) bool {
 // that copy, which is a plain OK. A copy that failed is not remembered.
 //
 // For example, a node sends the command that creates a token, and gets no response. Another operator
-// revokes the token. The node sends the command again: it gets OK, and the token stays
-// revoked.
+// revokes the token. The node sends the command again: it gets OK, and the token stays revoked.
 func (t *transaction) applyOnce(c *Command) (*Outcome, error) {
 	key := appendDoneKey(nil, c.RequestId)
 	remembered, err := readStored[Done](t.batch, key)

@@ -13,8 +13,8 @@
 //
 // If the lease expires first, the outcome of the work is unknown, and the policy on_lapse of the
 // claim decides. With RETRY the next CLAIM is granted with fence 8, and a late COMPLETE with fence
-// 7 is refused. With BLOCK nobody gets the key until somebody settles the outcome: the service or
-// an operator says what became of the work, and that is recorded.
+// 7 is refused. With BLOCK nobody gets the key until an outcome check or an operator finds out what
+// became of the work.
 //
 // Start reading at Machine.Apply. The central rule, who may run under a key, is in claim.go.
 // DESIGN.md gives the reasons.

@@ -45,7 +45,7 @@ func (x *Record) becomeReleased(now int64) {
 //
 // The earlier request may have run, so the new record must still stop its duplicates. To stop one under
 // another key, c must name the same purchase (same.go). To stop one under a renewed access token, the
-// record keeps the old fingerprint in Subject.Earlier (subject.go), which must have room for it.
+// record keeps the old fingerprint in Subject.Earlier (subject.go), which must not be full.
 func (x *Record) freeFor(c *Command) bool {
 	return x.Released && bytes.Equal(x.Purchase.GetId(), c.Same.GetPurchase()) && len(x.Subject.GetEarlier()) < maxEarlier
 }

@@ -95,21 +95,14 @@ func plain(body []byte, encoding BodyEncoding, size int64) ([]byte, error) {
 }
 
 // The compressor and the decompressor have tables of some megabytes, so they are made at first use.
-// Any number of goroutines may use them.
+// Any number of goroutines may use them. Their options are constant, so making them cannot fail.
 var (
 	compressor = sync.OnceValue(func() *zstd.Encoder {
-		e, err := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(2), zstd.WithLowerEncoderMem(true))
-		if err != nil {
-			panic(err) // the options are constant
-		}
+		e, _ := zstd.NewWriter(nil, zstd.WithEncoderConcurrency(2), zstd.WithLowerEncoderMem(true))
 		return e
 	})
 	decompressor = sync.OnceValue(func() *zstd.Decoder {
-		d, err := zstd.NewReader(nil, zstd.WithDecoderConcurrency(2), zstd.WithDecodeAllCapLimit(true),
-			zstd.WithDecoderMaxMemory(MaxBody))
-		if err != nil {
-			panic(err) // the options are constant
-		}
+		d, _ := zstd.NewReader(nil, zstd.WithDecoderConcurrency(2), zstd.WithDecodeAllCapLimit(true), zstd.WithDecoderMaxMemory(MaxBody))
 		return d
 	})
 )

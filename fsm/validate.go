@@ -27,8 +27,8 @@ const (
 // maxText is how many bytes are stored of each text in an Origin (where a claim comes from) or a Note.
 const maxText = 1024
 
-// The limits of Origin.Repeat: the request headers that are sent again when the service is asked for
-// the outcome. Their values are never cut, as half a value could name another tenant.
+// The limits of Origin.Repeat: the request headers that an outcome check sends again. Their values
+// are never cut, as half a value could name another tenant.
 const (
 	MaxRepeated      = 16 // headers
 	MaxRepeatedValue = maxText
