@@ -179,8 +179,15 @@ func wantVerdict(t *testing.T, got verdict, want Code) {
 	}
 }
 
+// The state machine refuses to bind or admit a node with a longer address.
+func TestAnAddressHasAtMost255Bytes(t *testing.T) {
+	if longest := strings.Repeat("y", 250) + ":7001"; !validAddr(longest) || validAddr("y"+longest) {
+		t.Errorf("255 bytes are valid: %t, and 256 bytes: %t", validAddr(longest), validAddr("y"+longest))
+	}
+}
+
 func TestReasonsOfTheLongestNamesFit(t *testing.T) {
-	id, addr := strings.Repeat("x", limits.MaxName), strings.Repeat("y", maxAddr-2)+":1"
+	id, addr := strings.Repeat("x", limits.MaxName), strings.Repeat("y", limits.MaxKey-2)+":1"
 	l := local{id: id + "a", addr: addr, incarnation: inc1, joinAddr: addr, roster: roster{Cluster: tag{1}, Nodes: []node{{id, addr, inc2}}}}
 	for _, v := range []verdict{
 		judge(l, preface{Purpose: forRaft, ID: id, WantIncarnation: wiped}),

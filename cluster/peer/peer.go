@@ -78,10 +78,7 @@ type roster struct {
 	Nodes   []node `json:"roster,omitempty"`
 }
 
-const (
-	maxNodes = 64
-	maxAddr  = 262 // a DNS name, a colon and a port, and brackets
-)
+const maxNodes = 64
 
 func (r roster) formed() bool { return r.Cluster != tag{} }
 
@@ -160,7 +157,7 @@ func checkList(list []Peer) error {
 			return fmt.Errorf("node id %q: %s", p.ID, IDRule)
 		}
 		if !validAddr(p.Addr) {
-			return fmt.Errorf("address %q of %s is not host:port", p.Addr, p.ID)
+			return fmt.Errorf("address %q of %s is not host:port, in up to 255 bytes", p.Addr, p.ID)
 		}
 		for _, q := range list[:i] {
 			if p.ID == q.ID || p.Addr == q.Addr {
@@ -175,8 +172,7 @@ func checkList(list []Peer) error {
 const IDRule = "use 1 to 64 of A-Z a-z 0-9 . _ -"
 
 func validAddr(addr string) bool {
-	unprintable := func(r rune) bool { return r <= ' ' || r > '~' }
-	if len(addr) > maxAddr || strings.ContainsFunc(addr, unprintable) {
+	if !limits.IsKey(addr) { // the state machine stores no longer address
 		return false
 	}
 	host, port, err := net.SplitHostPort(addr)

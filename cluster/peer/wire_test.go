@@ -96,7 +96,7 @@ func TestLargestHelloFitsIntoItsMessage(t *testing.T) {
 	h := hello{NodeID: "n1", Incarnation: inc1, Cluster: tag{1}, Index: 1 << 63}
 	for i := range maxNodes {
 		name := strings.Repeat(string(rune('A'+i%26)), limits.MaxName-2) + string(rune('0'+i/10)) + string(rune('0'+i%10))
-		h.Nodes = append(h.Nodes, node{name, strings.Repeat(name, 4) + ":1", inc2})
+		h.Nodes = append(h.Nodes, node{name, strings.Repeat(name, 4)[:limits.MaxKey-2] + ":1", inc2})
 	}
 	h.Nodes = sorted(h.Nodes)
 	var b bytes.Buffer
