@@ -4,11 +4,9 @@ import (
 	"net/http"
 	"regexp"
 	"strings"
-)
 
-// MaxKey is the maximum length of a key in bytes. It is also that of the other short texts in the
-// API, such as fingerprints and attempt ids.
-const MaxKey = 255
+	"github.com/onced/onced/internal/limits"
+)
 
 // ParseKey returns the key in the header name. It may be bare or a quoted string (RFC 9651): abc,
 // "abc" and "abc";v=1 are the same key. A bare key has no comma, because a proxy joins repeated headers
@@ -40,9 +38,9 @@ func CheckKey(key string) error {
 	switch {
 	case key == "":
 		return KeyInvalid.With("the key is empty: use 1 to 255 bytes of visible ASCII")
-	case len(key) > MaxKey:
+	case len(key) > limits.MaxKey:
 		return KeyInvalid.With("the key is longer than 255 bytes")
-	case strings.ContainsFunc(key, func(c rune) bool { return c < 0x21 || c > 0x7e }):
+	case !limits.IsKey(key):
 		return KeyInvalid.With("the key has a byte that is not visible ASCII (0x21 to 0x7E)")
 	}
 	return nil
