@@ -189,7 +189,7 @@ func (n *Node) replay(ctx context.Context, c *fsm.Command, r rpc.Result) (*fsm.O
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.RequestTimeout)
 	defer cancel()
 	if err := n.waiters.awaitEntry(ctx, r.Index); err != nil {
-		return nil, &unavailable{lag: ErrBehind}
+		return nil, &unavailable{cause: ErrBehind}
 	}
 	place := c.Place(r.Outcome)
 	rec, err := n.Lookup(place.Namespace, place.Key)

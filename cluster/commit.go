@@ -69,7 +69,7 @@ func (cm *committer) commit(ctx context.Context, c *fsm.Command) (rpc.Result, er
 	for tries := 0; ; tries++ {
 		leader, changed := cm.raft.leader.get()
 		if cm.ready.removed.Load() {
-			return rpc.Result{}, &unavailable{maybeApplied: maybeApplied, removed: true}
+			return rpc.Result{}, &unavailable{maybeApplied: maybeApplied, cause: ErrRemoved}
 		}
 		if leader != lastLeader {
 			lastLeader, tries = leader, 0
@@ -235,7 +235,7 @@ func (cm *committer) barrier(ctx context.Context) error {
 func (cm *committer) apply(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error) {
 	r, err := cm.commit(ctx, c)
 	if err == nil && cm.waiters.awaitEntry(ctx, r.Index) != nil {
-		return nil, &unavailable{maybeApplied: true, lag: ErrBehind}
+		return nil, &unavailable{maybeApplied: true, cause: ErrBehind}
 	}
 	return r.Outcome, err
 }
@@ -249,11 +249,11 @@ func (cm *committer) awaitAllApplied(ctx context.Context) (behind []string, _ er
 	index := cm.state.Applied()
 	for _, node := range cm.state.Meta().OtherNodes(cm.cfg.NodeID) {
 		for tries := 0; ; tries++ {
-			status, err := cm.pinger.ping(ctx, node.Id, ping{})
-			if err == nil && status.Applied >= index {
+			response, err := cm.pinger.ping(ctx, node.Id, ping{})
+			if err == nil && response.Applied >= index {
 				break
 			}
-			if err != nil || !status.Ready {
+			if err != nil || !response.Ready {
 				behind = append(behind, node.Id)
 				break
 			}

@@ -10,7 +10,7 @@ import (
 // even forward commands: it applies nothing, so its tokens and its feature level are out of date.
 func (n *Node) checkIntact() error {
 	if n.state.Damaged() {
-		return &unavailable{damaged: true}
+		return &unavailable{cause: ErrDamaged}
 	}
 	return nil
 }

@@ -45,38 +45,29 @@ func (e *NotFormedError) Error() string { return e.Reason.Error() }
 // unavailable is the error of a command that got no certain response in time.
 type unavailable struct {
 	maybeApplied bool  // the command may have been applied, or may still be
-	removed      bool  // this node was removed
-	damaged      bool  // this node's store is damaged
-	lag          error // ErrBehind, ErrLoading or a *NotFormedError, if the quorum is not at fault
+	cause        error // if the quorum is not at fault: ErrRemoved, ErrDamaged, ErrBehind, ErrLoading or a *NotFormedError
 }
 
 func (e *unavailable) Error() string {
 	switch {
-	case e.removed:
-		return ErrRemoved.Error()
-	case e.damaged:
-		return ErrDamaged.Error()
-	case e.lag != nil:
-		return e.lag.Error()
+	case e.cause != nil:
+		return e.cause.Error()
 	case e.maybeApplied:
 		return "no confirmation from a quorum in time; the command may have been applied"
 	}
 	return "no quorum in time; nothing was applied"
 }
 
-func (e *unavailable) Is(target error) bool {
-	return target == ErrUnavailable || target == ErrRemoved && e.removed || target == ErrDamaged && e.damaged
-}
+func (e *unavailable) Is(target error) bool { return target == ErrUnavailable }
 
-func (e *unavailable) Unwrap() error { return e.lag }
+func (e *unavailable) Unwrap() error { return e.cause }
 
 // notApplied returns the error of a command that was never sent, because a barrier before it has failed with err.
 func notApplied(err error) *unavailable {
-	failure := new(unavailable)
-	if cause, ok := errors.AsType[*unavailable](err); ok {
-		failure.lag, failure.removed = cause.lag, cause.removed
+	if failure, ok := errors.AsType[*unavailable](err); ok {
+		return &unavailable{cause: failure.cause}
 	}
-	return failure
+	return &unavailable{}
 }
 
 // isAny reports whether err is one of the targets.

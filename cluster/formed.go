@@ -32,4 +32,4 @@ func (cm *committer) checkInside() error {
 	return nil
 }
 
-func notFormed(why error) error { return &unavailable{lag: &NotFormedError{why}} }
+func notFormed(why error) error { return &unavailable{cause: &NotFormedError{why}} }

@@ -108,7 +108,7 @@ func (r *readiness) lag() uint64 {
 // checkRemoved returns an error that is ErrRemoved if this node was removed.
 func (r *readiness) checkRemoved() error {
 	if r.removed.Load() {
-		return &unavailable{removed: true}
+		return &unavailable{cause: ErrRemoved}
 	}
 	return nil
 }
@@ -216,7 +216,7 @@ func (n *Node) AwaitState(ctx context.Context) error {
 			continue
 		}
 		if leader, _ := n.raft.leader.get(); leader != "" && n.peers.Joined() {
-			return &unavailable{lag: ErrBehind}
+			return &unavailable{cause: ErrBehind}
 		}
 		return &unavailable{}
 	}

@@ -23,7 +23,7 @@ import (
 func (n *Node) Authenticate(_ context.Context, secret string) (*fsm.Token, error) {
 	token := n.local.authenticate(secret)
 	if role := token.GetRole(); n.state.Damaged() && role != fsm.Role_MONITOR && role != fsm.Role_OPERATOR {
-		return nil, &unavailable{damaged: true}
+		return nil, &unavailable{cause: ErrDamaged}
 	}
 	if token == nil {
 		if err := n.Ready(); err != nil {
