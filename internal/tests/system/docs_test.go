@@ -20,8 +20,8 @@ import (
 func functions(t *testing.T) map[string]bool {
 	t.Helper()
 	names := map[string]bool{}
-	for _, dir := range []string{"../../../api", "../../../api/respond", "../../../gateway", "../../../cluster", "../../../cluster/clock", "../../../cluster/state", "../../../fsm"} {
-		files, err := filepath.Glob(filepath.Join(dir, "*.go"))
+	for _, dir := range []string{"api", "cluster", "cluster/*", "fsm"} {
+		files, err := filepath.Glob(filepath.Join("../../..", dir, "*.go"))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -47,16 +47,14 @@ func functions(t *testing.T) map[string]bool {
 	return names
 }
 
-func TestThePathOfACreateNamesFunctionsThatExist(t *testing.T) {
+func TestThePathsOfACreateAndAFailoverNameFunctionsThatExist(t *testing.T) {
 	design, err := os.ReadFile("../../../cluster/DESIGN.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, life, _ := strings.Cut(string(design), "## Path of POST /create")
-	life, _, _ = strings.Cut(life, "\n## ")
 	exist := functions(t)
-	named := regexp.MustCompile("`(\\(\\*[A-Za-z]+\\)\\.[A-Za-z]+|answerLocally|contest)`").FindAllStringSubmatch(life, -1)
-	if len(named) < 15 {
+	named := regexp.MustCompile("`(\\(\\*[A-Za-z]+\\)\\.[A-Za-z]+)`").FindAllStringSubmatch(string(design), -1)
+	if len(named) < 25 {
 		t.Fatalf("only %d functions are named", len(named))
 	}
 	for _, n := range named {
