@@ -34,8 +34,10 @@ func NodeListener(l net.Listener, limit int, secure SecurePort, overloaded func(
 }
 
 const (
-	// New connections take turns, so that a flood of them, with their handshakes, does not delay Raft.
-	acceptsPerRound = 16
+	// New connections take turns, so that a flood of them, with their handshakes, does not delay Raft. But they
+	// must come in faster than their requests are served. Otherwise the line grows in the kernel's accept queue, where
+	// the node cannot see it: it then refuses nothing, and serves only callers that have timed out.
+	acceptsPerRound = 2 * shed.RequestsPerRound
 	// In an overload, handshakes take turns too. Each costs as much as several requests, so they would delay the open
 	// connections, whose callers then open more. At other times they must not: beside an import, a round takes
 	// 10 to 20 ms, so only 50 to 100 a second would pass.

@@ -6,8 +6,12 @@ import (
 	"net"
 	"net/http"
 	"os"
+	"runtime"
+	"sync"
 	"testing"
 	"time"
+
+	"github.com/onced/onced/internal/shed"
 )
 
 // serveAt serves h to one connection at a time, and returns its address.
@@ -89,5 +93,27 @@ func TestAConnectionEndsOneDirection(t *testing.T) {
 	}
 	if _, err := io.ReadFull(served, b); err != nil || b[0] != 'x' {
 		t.Errorf("the other direction: %q, %v", b, err)
+	}
+}
+
+// flood is a listener whose accept queue is never empty.
+type flood struct{ net.Listener }
+
+func (flood) Accept() (net.Conn, error) { return nil, nil }
+
+func TestAFloodOfConnectionsWaitsWhereTheNodeSeesIt(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1)) // the CPU is what they wait for
+	const connections = 4096
+	l, gate := Listener(flood{}, connections, nil), shed.NewGate(1)
+	var requests sync.WaitGroup
+	defer requests.Wait()
+	for range connections {
+		if _, err := l.Accept(); err != nil {
+			t.Fatal(err)
+		}
+		requests.Go(func() { gate.AwaitTurn() })
+	}
+	if waiting := gate.Waiting(); waiting < connections/8 {
+		t.Errorf("%d of %d requests wait at the gate: the others were accepted only as fast as they were served", waiting, connections)
 	}
 }

@@ -32,13 +32,13 @@ type Gate struct {
 	refusals int64
 }
 
-// requestsPerRound is the size of a Gate's Turns.
-const requestsPerRound = 16
+// RequestsPerRound is the size of a Gate's Turns.
+const RequestsPerRound = 16
 
 // NewGate returns a Gate that lets keys enter until their weights add up to capacity.
 func NewGate(capacity int) *Gate {
-	g := &Gate{responses: newTurns(requestsPerRound, func(delay) bool { return false }), window: window{capacity: capacity}}
-	g.turns = newTurns(requestsPerRound, g.tooSlow)
+	g := &Gate{responses: newTurns(RequestsPerRound, func(delay) bool { return false }), window: window{capacity: capacity}}
+	g.turns = newTurns(RequestsPerRound, g.tooSlow)
 	return g
 }
 

@@ -84,7 +84,7 @@ func TestTurnsGoToTheNewestOnlyAtAnOverloadedNode(t *testing.T) {
 func TestTheTimeBeforeALineFormsIsNoWait(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var seen delay
-		turns := newTurns(requestsPerRound, func(d delay) bool { seen = d; return false })
+		turns := newTurns(RequestsPerRound, func(d delay) bool { seen = d; return false })
 		for range 10 {
 			time.Sleep(time.Minute)
 			turns.left = 0
