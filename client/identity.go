@@ -111,7 +111,7 @@ func (m *middleware) sameOf(r *http.Request, body []byte, namespace string) *Sam
 	if m.cfg.Same == nil {
 		return nil
 	}
-	s := &Same{Within: m.cfg.SameWithin, Refuse: m.cfg.RefuseSame, Allow: r.Header.Get("Onced-Allow-Same")}
+	s := &Same{Within: m.cfg.SameWithin, Refuse: m.cfg.RefuseSame, Allow: r.Header.Get(protocol.AllowSameHeader)}
 	if what := m.cfg.Same(r, body); what != "" {
 		s.Purchase = hex.EncodeToString(protocol.NewDigest().Add([]byte(namespace)).Add([]byte(r.Method)).Add([]byte(sentPath(r))).Add([]byte(what)).Sum(nil))
 	}

@@ -12,7 +12,6 @@ import (
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/cluster/backup"
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/inprocess"
@@ -24,7 +23,7 @@ import (
 func tenants(t *testing.T) []*url.URL {
 	var done sync.Map
 	server := virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		row := r.Host + " " + r.Header.Get("X-Tenant") + " " + r.Header.Get(config.OperationHeader)
+		row := r.Host + " " + r.Header.Get("X-Tenant") + " " + r.Header.Get(protocol.OperationHeader)
 		if r.URL.Path != "/outcome" {
 			done.Store(row, "201")
 			w.WriteHeader(http.StatusInternalServerError)
@@ -32,7 +31,7 @@ func tenants(t *testing.T) []*url.URL {
 		}
 		outcome, _ := done.LoadOrStore(row, "none")
 		w.Header().Set(protocol.OutcomeHeader, outcome.(string))
-		w.Header().Set(config.FenceHeader, r.Header.Get(config.FenceHeader))
+		w.Header().Set(protocol.FenceHeader, r.Header.Get(protocol.FenceHeader))
 	}))
 	at, _ := url.Parse(server.URL)
 	return []*url.URL{at}

@@ -14,6 +14,7 @@ import (
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/gateway/identity"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
 )
@@ -210,9 +211,11 @@ func TestOnlyTheLedgersWordIsFinal(t *testing.T) {
 		}
 		p.shop.with(func() {
 			request := p.shop.arrivals[0].header
-			check := p.shop.checks[slices.IndexFunc(p.shop.checks, func(h http.Header) bool { return h.Get(config.OperationHeader) == request.Get(config.OperationHeader) })]
-			if len(request.Get(config.FingerprintHeader)) != 64 || check.Get(config.FingerprintHeader) != request.Get(config.FingerprintHeader) ||
-				check.Get(config.MethodHeader) != "POST" || check.Get(config.PathHeader) != "/charges" || check.Get("X-Forwarded-Proto") != "http" {
+			check := p.shop.checks[slices.IndexFunc(p.shop.checks, func(h http.Header) bool {
+				return h.Get(protocol.OperationHeader) == request.Get(protocol.OperationHeader)
+			})]
+			if len(request.Get(protocol.FingerprintHeader)) != 64 || check.Get(protocol.FingerprintHeader) != request.Get(protocol.FingerprintHeader) ||
+				check.Get(protocol.MethodHeader) != "POST" || check.Get(protocol.PathHeader) != "/charges" || check.Get("X-Forwarded-Proto") != "http" {
 				t.Errorf("the request had %v, and its outcome check %v", request, check)
 			}
 		})
@@ -244,7 +247,7 @@ func TestABrokenOutcomeCheckShowsBeforeTheFirstCrash(t *testing.T) {
 		p.send(1, buying("/charges", "a", append(ann1, "Host", "shop.example")...)).wants(201)
 		eventually.True(t, "the probe", func() bool { return len(p.gateways[1].Problems()) == 1 })
 		p.shop.with(func() {
-			if probe := p.shop.checks[0]; probe.Get(config.OperationHeader) != probeOperation || probe.Get("X-Forwarded-Host") != "shop.example" {
+			if probe := p.shop.checks[0]; probe.Get(protocol.OperationHeader) != probeOperation || probe.Get("X-Forwarded-Host") != "shop.example" {
 				t.Errorf("the probe has %v", probe)
 			}
 		})

@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/protocol"
 )
 
@@ -72,7 +71,7 @@ func (x *Request) use(name string) headerUse {
 			return withheld
 		}
 		return identifying
-	case protocol.KeyHeader, config.AllowSameHeader, "Prefer", "Expect", "Range", "Accept-Encoding", "Dpop":
+	case protocol.KeyHeader, protocol.AllowSameHeader, "Prefer", "Expect", "Range", "Accept-Encoding", "Dpop":
 		return withheld
 	case "Via", "X-Forwarded-For", "X-Real-Ip", "X-Amz-Cf-Id", "X-Request-Start", "X-Queue-Start":
 		return sentOnly

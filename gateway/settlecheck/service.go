@@ -48,10 +48,10 @@ func (t *check) send(ctx context.Context, method string, at *url.URL, what Reque
 	}
 	r.Header = what.Header.Clone()
 	r.Host = cmp.Or(r.Header.Get("Host"), r.Host) // net/http does not send the header of that name
-	r.Header.Set("Onced-Operation", t.Operation)
-	r.Header.Set("Onced-Fence", strconv.Itoa(fence))
-	r.Header.Set("Onced-Attempt", "1")
-	r.Header.Set("Onced-Fingerprint", t.fingerprint)
+	r.Header.Set(protocol.OperationHeader, t.Operation)
+	r.Header.Set(protocol.FenceHeader, strconv.Itoa(fence))
+	r.Header.Set(protocol.AttemptHeader, "1")
+	r.Header.Set(protocol.FingerprintHeader, t.fingerprint)
 	sent := time.Now()
 	res, err := t.Client.Do(r)
 	var response []byte
@@ -65,7 +65,7 @@ func (t *check) send(ctx context.Context, method string, at *url.URL, what Reque
 	if res.Header.Get(protocol.LedgerHeader) == "1" {
 		return nil, fmt.Errorf("%s (%s %s): %s", t.step, method, at.Path, protocol.MarkNamesNoStatus)
 	}
-	outcome := strings.Join(res.Header.Values("Onced-Outcome"), ", ")
+	outcome := strings.Join(res.Header.Values(protocol.OutcomeHeader), ", ")
 	_, marked := res.Header[protocol.LedgerHeader]
 	return &serviceResponse{res.StatusCode, res.Header, response, outcome, marked, time.Now(), time.Since(sent)}, nil
 }
@@ -122,7 +122,7 @@ func (t *check) checkUsable(a *serviceResponse, fence int) error {
 	case a.status != http.StatusOK:
 		return fmt.Errorf("the service responded to the outcome check with %d: respond to POST %s with 200 whatever the outcome is, and pass the URL of the service, not of its gateway. Other statuses are ignored, because a proxy in front of the service could have sent them", a.status, t.OutcomeURL.Path)
 	}
-	if got := strings.Join(a.header.Values("Onced-Fence"), ", "); got != strconv.Itoa(fence) {
+	if got := strings.Join(a.header.Values(protocol.FenceHeader), ", "); got != strconv.Itoa(fence) {
 		return fmt.Errorf("the response to the outcome check has Onced-Fence %q, and not %q: copy that header from the outcome check. It proves that the response belongs to this check, and did not come from a catch-all page or a cache", got, strconv.Itoa(fence))
 	}
 	return nil
@@ -131,7 +131,7 @@ func (t *check) checkUsable(a *serviceResponse, fence int) error {
 // run sends the request itself, as an attempt with this fence.
 func (t *check) run(ctx context.Context, what Request, fence int) (*serviceResponse, error) {
 	what.Header = what.Header.Clone()
-	what.Header.Set("Idempotency-Key", "settle-check-"+t.Operation)
+	what.Header.Set(protocol.KeyHeader, "settle-check-"+t.Operation)
 	a, err := t.send(ctx, t.Method, t.RequestURL, what, fence)
 	if err == nil && httpserver.Refused(a.status) {
 		return nil, fmt.Errorf("the service responded to %s %s with %d: %w. Use --header to pass a token that stays valid for the whole check", t.Method, t.RequestURL.Path, a.status, errCredential)

@@ -10,7 +10,6 @@ import (
 
 	"golang.org/x/net/http/httpguts"
 
-	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/protocol"
 )
 
@@ -53,7 +52,7 @@ func (us *Service) prepareHeader(h http.Header, in *http.Request) {
 	for name := range h {
 		// CGI and WSGI would take Onced_Fence for Onced-Fence.
 		switch http.CanonicalHeaderKey(strings.ReplaceAll(name, "_", "-")) {
-		case config.OperationHeader, config.FenceHeader, config.AttemptHeader, config.SameAsHeader, config.FingerprintHeader, config.MethodHeader, config.PathHeader, protocol.OutcomeHeader, config.AllowSameHeader:
+		case protocol.OperationHeader, protocol.FenceHeader, protocol.AttemptHeader, protocol.SameAsHeader, protocol.FingerprintHeader, protocol.MethodHeader, protocol.PathHeader, protocol.OutcomeHeader, protocol.AllowSameHeader:
 			delete(h, name)
 		case protocol.TokenHeader:
 			if us.HideToken {

@@ -88,7 +88,7 @@ var standard = []string{
 var never = []string{
 	"Set-Cookie", "Set-Cookie2", "Authorization", "Authentication-Info", "Proxy-Authentication-Info", "Date", "Age", "Content-Length",
 	"Traceparent", "Tracestate", "Baggage", "X-Request-Id", "X-Correlation-Id", "X-Amzn-Trace-Id", "X-Cloud-Trace-Context", "X-B3-*",
-	KeyHeader, "Idempotency-Ttl", ReplayedHeader, "Onced-Fence", "Onced-Attempt", LedgerHeader, OutcomeHeader,
+	KeyHeader, "Idempotency-Ttl", ReplayedHeader, FenceHeader, AttemptHeader, LedgerHeader, OutcomeHeader,
 }
 
 // routine are headers that servers and frameworks add to every response. No client misses them in a replay.
@@ -105,3 +105,24 @@ var HopByHop = []string{
 	"Connection", "Proxy-Connection", "Keep-Alive", "Proxy-Authenticate", "Proxy-Authorization",
 	"Te", "Trailer", "Transfer-Encoding", "Upgrade",
 }
+
+// Headers from a gateway or the middleware to the service. They are removed from the requests of clients.
+const (
+	// OperationHeader has an id that is the same for all attempts of a request.
+	OperationHeader = "Onced-Operation"
+	// FenceHeader has the fence: the number of the attempt's claim, higher than all before it.
+	FenceHeader = "Onced-Fence"
+	// AttemptHeader is 1 for the first attempt, and more if an earlier one may have done the work.
+	AttemptHeader = "Onced-Attempt"
+	// SameAsHeader has the operation of an earlier request for the same purchase, with another key.
+	SameAsHeader = "Onced-Same-As"
+	// FingerprintHeader has the fingerprint in hex, by which the ledger recognises a retry after a
+	// restore. It is "none" in an outcome check about a request that the cluster has no record of.
+	FingerprintHeader = "Onced-Fingerprint"
+	// MethodHeader and PathHeader name the request that an outcome check is about.
+	MethodHeader, PathHeader = "Onced-Method", "Onced-Path"
+)
+
+// AllowSameHeader is how a client asks for a second purchase on purpose. Its value is the operation
+// of the first one.
+const AllowSameHeader = "Onced-Allow-Same"

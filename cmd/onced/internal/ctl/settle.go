@@ -15,6 +15,7 @@ import (
 	"github.com/onced/onced/gateway/settlecheck"
 	"github.com/onced/onced/internal/input"
 	"github.com/onced/onced/internal/limits"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // SettleCmd has the commands for developers of a service. If a request gets no response, its outcome
@@ -90,8 +91,8 @@ func (c *settleCheckCmd) config(s *console.Session) (*settlecheck.Config, error)
 		}
 	}
 	cfg.Operation = cmp.Or(c.Operation, rand.Text())
-	cfg.OutcomeHeader.Set("Onced-Method", c.Method)
-	cfg.OutcomeHeader.Set("Onced-Path", cfg.RequestURL.EscapedPath())
+	cfg.OutcomeHeader.Set(protocol.MethodHeader, c.Method)
+	cfg.OutcomeHeader.Set(protocol.PathHeader, cfg.RequestURL.EscapedPath())
 	cfg.Client = directClient(nil)
 	cfg.Client.Timeout = c.Timeout
 	return cfg, nil
