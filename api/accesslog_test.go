@@ -10,6 +10,7 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // accessLine is a line of the access log, without the fields that are the same for all requests of a test.
@@ -49,7 +50,7 @@ func newLoggedService(t *testing.T, change ...func(*Config)) (*service, func() [
 
 func TestTheAccessLogSaysWhatEachCallGot(t *testing.T) {
 	s, logged := newLoggedService(t)
-	created, claimed := fsm.Key{Namespace: DefaultNamespace, Key: "private-1"}.Hash(), fsm.Key{Namespace: DefaultNamespace, Key: "private-2"}.Hash()
+	created, claimed := fsm.Key{Namespace: protocol.DefaultNamespace, Key: "private-1"}.Hash(), fsm.Key{Namespace: protocol.DefaultNamespace, Key: "private-2"}.Hash()
 	const claim = "/v1/keys/private-2/claim"
 	for _, tc := range []struct {
 		path, body string

@@ -254,7 +254,7 @@ func TestAFailureIsLoggedOnceAndToldToNoClient(t *testing.T) {
 	if strings.Contains(log, "secret") {
 		t.Errorf("the log tells a key or data:\n%s", log)
 	}
-	if !strings.Contains(log, "key="+fsm.Key{Namespace: DefaultNamespace, Key: "secret-key"}.Hash()) || !strings.Contains(log, "route=/v1/keys/{key}/claim") || !strings.Contains(log, errBroken.Error()) {
+	if !strings.Contains(log, "key="+fsm.Key{Namespace: protocol.DefaultNamespace, Key: "secret-key"}.Hash()) || !strings.Contains(log, "route=/v1/keys/{key}/claim") || !strings.Contains(log, errBroken.Error()) {
 		t.Errorf("the log does not tell route, hash of the key and cause:\n%s", log)
 	}
 }

@@ -36,7 +36,7 @@ func TestBlockedKeysAreListed(t *testing.T) {
 	s.post("claim", `{"on_lapse":"retry"}`).wants(201) // its next attempt would simply run
 	s.post("fail", `{"fence":1}`).wants(200)
 	const other = "a/b%:ä"
-	for _, k := range [][2]string{{DefaultNamespace, "order-1"}, {DefaultNamespace, "order-2"}, {DefaultNamespace, "ordes"}, {DefaultNamespace, "a"}, {other, "k/1"}, {other, "k/2"}} {
+	for _, k := range [][2]string{{protocol.DefaultNamespace, "order-1"}, {protocol.DefaultNamespace, "order-2"}, {protocol.DefaultNamespace, "ordes"}, {protocol.DefaultNamespace, "a"}, {other, "k/1"}, {other, "k/2"}} {
 		s.failedInGateway(k[0], k[1])
 	}
 	s.wantsListed("state=blocked", "default a", "default order-1", "default order-2", "default ordes")
@@ -114,13 +114,13 @@ func TestOnlyAnOperatorSeesTheKeysOfAllNamespaces(t *testing.T) {
 func TestARecordShowsWhereItsClaimCameFromUntilItIsCompleted(t *testing.T) {
 	s := newService(t)
 	o := s.node.apply(&fsm.Command{
-		Kind: fsm.Kind_CLAIM, Namespace: DefaultNamespace, Key: "k", Surface: fsm.Surface_SURFACE_GATEWAY, Level: fsm.SpellingLevel, Lease: 15_000, Ttl: 86_400_000,
+		Kind: fsm.Kind_CLAIM, Namespace: protocol.DefaultNamespace, Key: "k", Surface: fsm.Surface_SURFACE_GATEWAY, Level: fsm.SpellingLevel, Lease: 15_000, Ttl: 86_400_000,
 		Origin: &fsm.Origin{Route: "/charges/{id}", Method: "POST", Path: "/charges/7", Node: "n2"},
 	})
-	s.node.apply(&fsm.Command{Kind: fsm.Kind_NOTE, Namespace: DefaultNamespace, Key: "k", Fence: o.Record.Fence, Note: "503: still running"})
+	s.node.apply(&fsm.Command{Kind: fsm.Kind_NOTE, Namespace: protocol.DefaultNamespace, Key: "k", Fence: o.Record.Fence, Note: "503: still running"})
 	want := map[string]any{
 		"route": "/charges/{id}", "method": "POST", "path": "/charges/7", "node": "n2",
-		"last_answer": "503: still running", "last_answer_at": startStamp, "hash": fsm.Key{Namespace: DefaultNamespace, Key: "k"}.Hash(),
+		"last_answer": "503: still running", "last_answer_at": startStamp, "hash": fsm.Key{Namespace: protocol.DefaultNamespace, Key: "k"}.Hash(),
 	}
 	record := s.send("GET", "/v1/keys/k", "").wants(200).json()
 	for name, value := range want {
@@ -147,7 +147,7 @@ func TestAClaimSaysWhatItIsFor(t *testing.T) {
 func TestAPageOfBlockedKeysSaysHowManyThereAre(t *testing.T) {
 	s := newService(t)
 	for _, key := range []string{"a", "b", "c"} {
-		s.failedInGateway(DefaultNamespace, key)
+		s.failedInGateway(protocol.DefaultNamespace, key)
 	}
 	if a := s.send("GET", "/v1/keys?state=blocked&all_namespaces=true&limit=1", "").wants(200); !strings.Contains(a.body, `"total":3`) {
 		t.Errorf("got %s", a.body)

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/protocol"
 )
 
 func TestAnOperatorRequestsAnOutcomeCheck(t *testing.T) {
@@ -12,10 +13,10 @@ func TestAnOperatorRequestsAnOutcomeCheck(t *testing.T) {
 	s.node.apply(&fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: fsm.PaymentLevel})
 	s.post("ask", "").wantsProblem(404, "key-unknown")
 	claim := gatewayClaim()
-	claim.Namespace, claim.Origin = DefaultNamespace, &fsm.Origin{Route: "/pay"}
+	claim.Namespace, claim.Origin = protocol.DefaultNamespace, &fsm.Origin{Route: "/pay"}
 	s.command(claim).outcome(fsm.Code_GRANTED)
 	s.post("ask", `{"ledger_covered":true}`).wantsProblem(409, "in-progress")
-	s.node.apply(&fsm.Command{Kind: fsm.Kind_FAIL, Namespace: DefaultNamespace, Key: "k", Fence: 1})
+	s.node.apply(&fsm.Command{Kind: fsm.Kind_FAIL, Namespace: protocol.DefaultNamespace, Key: "k", Fence: 1})
 	for _, headers := range []string{`[]`, `{"Host":["a"]}`, `{"a b":""}`, `{"cookie":"s=1"}`, `{"Onced-Fence":"9"}`, `{"Host":"https://a/"}`, `{"X":"a\nb"}`, `{"X":"a","x":"a"}`} {
 		s.post("ask", `{"ledger_covered":true,"headers":`+headers+`}`).wantsProblem(400, "bad-request")
 	}
@@ -28,5 +29,5 @@ func TestAnOperatorRequestsAnOutcomeCheck(t *testing.T) {
 		t.Errorf("the record is %s", got)
 	}
 	// A gateway's token cannot do the same.
-	s.command(&fsm.Command{Kind: fsm.Kind_NOTE, Namespace: DefaultNamespace, Key: "k", Fence: 1, Origin: &fsm.Origin{Settles: true}}).wantsProblem(400, "bad-request")
+	s.command(&fsm.Command{Kind: fsm.Kind_NOTE, Namespace: protocol.DefaultNamespace, Key: "k", Fence: 1, Origin: &fsm.Origin{Settles: true}}).wantsProblem(400, "bad-request")
 }

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/protocol"
 )
 
 const startStamp = "2023-11-14T22:13:20.000Z"
@@ -543,7 +544,7 @@ func TestPreferWait(t *testing.T) {
 func TestADurationMayHaveDays(t *testing.T) {
 	s := newService(t)
 	s.send("POST", "/v1/keys/k/claim", `{"ttl":"3d"}`).wants(201)
-	if rec, _ := s.node.Lookup(DefaultNamespace, "k"); rec.GetTtl() != (72 * time.Hour).Milliseconds() {
+	if rec, _ := s.node.Lookup(protocol.DefaultNamespace, "k"); rec.GetTtl() != (72 * time.Hour).Milliseconds() {
 		t.Errorf("the ttl is %d ms", rec.GetTtl())
 	}
 }

@@ -23,7 +23,7 @@ func TestTheRecordedErrorsAreThoseOfTheCatalogue(t *testing.T) {
 	s.send("POST", "/v1/keys/unwanted/cancel", "").wants(http.StatusOK)
 	recorded := map[string]*protocol.Problem{"create-second": protocol.DuplicateResource, "buy-second": protocol.SameRequest, "unwanted": protocol.Cancelled}
 	for key, want := range recorded {
-		record, err := s.node.Lookup(DefaultNamespace, key)
+		record, err := s.node.Lookup(protocol.DefaultNamespace, key)
 		if err != nil || record.GetState() != fsm.State_COMPLETED {
 			t.Fatalf("%s has the record %v: %v", key, record, err)
 		}

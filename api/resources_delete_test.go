@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/inprocess"
 )
 
@@ -79,7 +80,7 @@ func TestWithoutHeadroomOnlyDeletesThatCopyNothingWork(t *testing.T) {
 	configs[0].MaxStore, configs[0].Clock = 1000, func() time.Time { return time.Now().Add(time.Hour) }
 	running = inprocess.Start(t, configs)[0]
 	s := serve(0)
-	record, _ := running.Lookup(DefaultNamespace, "live")
+	record, _ := running.Lookup(protocol.DefaultNamespace, "live")
 	s.send("DELETE", live, "").wantsDetail(507, "quota-exceeded", "raise --max-store", time.UnixMilli(record.ExpiresAt+999).UTC().Format(time.RFC3339))
 	s.send("GET", live, "").wants(200)
 	for _, path := range []string{expired, forgotten, expired} {

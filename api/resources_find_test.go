@@ -8,6 +8,7 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // store creates a resource under a new key, and returns its id.
@@ -68,7 +69,7 @@ func TestAnIndexEntryCountsOnlyIfItsResourceHasTheValue(t *testing.T) {
 	old := newNodeAt(t, fsm.PaymentLevel)
 	rounded, _ := cluster.UniquesOf([]byte(`{"v":1,"w":2}`), []string{"v", "w"}, 2) // as release 0.1.0 stored them
 	old.apply(&fsm.Command{
-		Kind: fsm.Kind_CREATE, Namespace: DefaultNamespace, Key: "k", Surface: fsm.Surface_SURFACE_CREATE, Ttl: 1000, ResourceId: "old",
+		Kind: fsm.Kind_CREATE, Namespace: protocol.DefaultNamespace, Key: "k", Surface: fsm.Surface_SURFACE_CREATE, Ttl: 1000, ResourceId: "old",
 		Uniques: rounded, Response: fsm.NewResponse(201, nil, []byte(`{"id":"old","data":`+data+`}`)),
 	})
 	s := newService(t, func(c *Config) { c.Cluster = old }, withUnique("email")) // v and w are only in the index
@@ -78,7 +79,7 @@ func TestAnIndexEntryCountsOnlyIfItsResourceHasTheValue(t *testing.T) {
 	s.send("GET", "/resources?email=a", "").wantsDetail(400, "bad-request", "?unique=FIELD")
 
 	old.apply(&fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: fsm.DeleteLevel})
-	old.apply(&fsm.Command{Kind: fsm.Kind_DELETE_RESOURCE, Namespace: DefaultNamespace, ResourceId: "old"}) // leaves the entry
+	old.apply(&fsm.Command{Kind: fsm.Kind_DELETE_RESOURCE, Namespace: protocol.DefaultNamespace, ResourceId: "old"}) // leaves the entry
 	s.wantsFound("w", "2", "")
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/released"
 )
 
@@ -112,7 +113,7 @@ func TestADeleteRemovesTheUniqueValuesThatAnEarlierReleaseStored(t *testing.T) {
 	fields := []string{"email", "cards.0.id"}
 	values, _ := cluster.UniquesOf([]byte(data), fields, 2)
 	old.apply(&fsm.Command{
-		Kind: fsm.Kind_CREATE, Namespace: DefaultNamespace, Key: "k", Surface: fsm.Surface_SURFACE_CREATE, Ttl: 1000, ResourceId: "old",
+		Kind: fsm.Kind_CREATE, Namespace: protocol.DefaultNamespace, Key: "k", Surface: fsm.Surface_SURFACE_CREATE, Ttl: 1000, ResourceId: "old",
 		Uniques: values, Response: fsm.NewResponse(201, nil, []byte(`{"id":"old","data":`+data+`}`)),
 	})
 	old.apply(&fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: fsm.UniqueLevel, UniqueFields: fields})
@@ -140,15 +141,15 @@ func TestTheResourcesOfEachReleaseAreDeletedWhole(t *testing.T) {
 			}
 			n := &node{Machine: machine, now: machine.Meta().Time, index: machine.Meta().AppliedIndex, changed: make(chan struct{})}
 			n.apply(&fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: fsm.UniqueLevel, UniqueFields: []string{"email"}})
-			all, _, err := n.Resources(DefaultNamespace, "", 1000)
+			all, _, err := n.Resources(protocol.DefaultNamespace, "", 1000)
 			if indexed, _ := n.HasEntries("email"); err != nil || len(all) < 100 || !indexed {
 				t.Fatalf("it has %d resources, indexed %v: %v", len(all), indexed, err)
 			}
 			s := newService(t, func(c *Config) { c.Cluster = n }) // without --unique
 			for _, l := range all {
-				before, _ := n.Lookup(DefaultNamespace, l.Resource.Key) // nil if the key was forgotten
+				before, _ := n.Lookup(protocol.DefaultNamespace, l.Resource.Key) // nil if the key was forgotten
 				s.send("DELETE", "/resources/"+l.ID, "").wants(204)
-				after, err := n.Lookup(DefaultNamespace, l.Resource.Key)
+				after, err := n.Lookup(protocol.DefaultNamespace, l.Resource.Key)
 				if err != nil || after.GetResponse().String() != before.GetResponse().String() {
 					t.Fatalf("the record was %v, and is %v: %v", before, after, err)
 				}

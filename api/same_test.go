@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/protocol"
 )
 
 func TestAClaimOfTheSamePurchase(t *testing.T) {
@@ -14,7 +15,7 @@ func TestAClaimOfTheSamePurchase(t *testing.T) {
 		t.Helper()
 		return s.send("POST", "/v1/keys/"+key+"/claim", `{"same":"purchase 7",`+fields+`}`, headers...)
 	}
-	first := fsm.Key{Namespace: DefaultNamespace, Key: "a"}.Operation()
+	first := fsm.Key{Namespace: protocol.DefaultNamespace, Key: "a"}.Operation()
 	if grant := claim("a", `"same_then":"refuse"`).wants(201).json(); grant["same_as"] != nil {
 		t.Errorf("the first is a duplicate: %v", grant)
 	}

@@ -15,9 +15,6 @@ import (
 
 // This file identifies callers by their tokens, and serves /v1/tokens, where operators manage these.
 
-// DefaultNamespace is the namespace of callers without a credential.
-const DefaultNamespace = "default"
-
 // A client may use the keys and resources of its namespace. A monitor may read the state of the
 // cluster and its metrics. A gateway may claim, settle and read the keys of its service, or of
 // all namespaces if its token names none. An operator may do everything.
@@ -35,7 +32,7 @@ const OperatorName = "operator"
 
 // credentialPrefix begins every token and every operator's secret. Other values of Authorization
 // are meant for a proxy in front of the node, and are ignored.
-const credentialPrefix = "onced_"
+const credentialPrefix = fsm.TokenPrefix
 
 // identify returns the token of the caller of r. It is the default of Config.Identify. Two kinds of
 // callers have no stored token, and get a made-up one with the role Operator: those with the
@@ -49,14 +46,14 @@ func (s *server) identify(r *http.Request) (*fsm.Token, error) {
 	sent := strings.EqualFold(scheme, "Bearer") && strings.HasPrefix(secret, credentialPrefix)
 	switch {
 	case sent && s.cfg.IsOperator != nil && s.cfg.IsOperator(r.TLS, secret):
-		return &fsm.Token{Namespace: DefaultNamespace, Role: Operator, Name: OperatorName}, nil
+		return &fsm.Token{Namespace: protocol.DefaultNamespace, Role: Operator, Name: OperatorName}, nil
 	case sent:
 		return respond.Authenticate(r.Context(), s.cluster, secret)
 	case s.cfg.Closed:
 		return nil, protocol.Unauthenticated
 	}
 	s.met.anonymous.Inc()
-	return &fsm.Token{Namespace: DefaultNamespace, Role: Operator}, nil
+	return &fsm.Token{Namespace: protocol.DefaultNamespace, Role: Operator}, nil
 }
 
 // confirmOperator checks an operator's token a second time, against everything that the cluster has

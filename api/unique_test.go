@@ -14,6 +14,7 @@ import (
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/inprocess"
 	"github.com/onced/onced/internal/tests/virtual"
@@ -154,7 +155,7 @@ func TestALateFieldCoversOlderResourcesAndListsTheirDuplicates(t *testing.T) {
 			}
 			listed, after = append(listed, page.Duplicates...), page.Next
 		}
-		if len(listed) != 2 || !slices.Contains(listed, Duplicate{DefaultNamespace, ids[7], ids[0]}) || !slices.Contains(listed, Duplicate{DefaultNamespace, ids[8], ids[1]}) {
+		if len(listed) != 2 || !slices.Contains(listed, Duplicate{protocol.DefaultNamespace, ids[7], ids[0]}) || !slices.Contains(listed, Duplicate{protocol.DefaultNamespace, ids[8], ids[1]}) {
 			t.Errorf("the duplicates are %v", listed)
 		}
 		c.wants(0, "GET", "/v1/unique/n/duplicates?after=null", "", 400, "next")

@@ -40,11 +40,8 @@ func AuthorizationNamespace(r *http.Request) (string, error) {
 	if len(r.Header.Values("Cookie")) > 0 {
 		return "", errors.New("the request has a Cookie and no Authorization")
 	}
-	return sharedNamespace, nil
+	return protocol.DefaultNamespace, nil
 }
-
-// sharedNamespace is that of all callers without a credential.
-const sharedNamespace = "default"
 
 // sharesNamespace reports whether other callers may have the namespace of r. A Namespace of the
 // service's own is trusted to tell callers apart, or to let them share keys on purpose.
@@ -53,7 +50,7 @@ func (m *middleware) sharesNamespace(r *http.Request, namespace string) bool {
 		return false
 	}
 	_, _, isBasic := r.BasicAuth()
-	return namespace == sharedNamespace || isBasic && r.Header.Get("Cookie") != ""
+	return namespace == protocol.DefaultNamespace || isBasic && r.Header.Get("Cookie") != ""
 }
 
 // namespaceOf returns whose key it is, or "" if r does not say. "bearer  t" and "Bearer t" are one

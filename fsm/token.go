@@ -23,11 +23,11 @@ const (
 	maxSecrets = 8
 )
 
-// tokenPrefix is the beginning of what the holder of a token sends: onced_ID_SECRET.
-const tokenPrefix = "onced_"
+// TokenPrefix is the beginning of what the holder of a token sends: onced_ID_SECRET.
+const TokenPrefix = "onced_"
 
 // TokenText returns what the holder of a token sends.
-func TokenText(id, secret string) string { return tokenPrefix + id + "_" + secret }
+func TokenText(id, secret string) string { return TokenPrefix + id + "_" + secret }
 
 // SecretDigest returns what is stored instead of a token's text.
 func SecretDigest(text string) []byte {
@@ -56,7 +56,7 @@ func (m *Machine) Tokens() []*Token { return m.tokens.Load().all }
 // Authenticate returns the token that text belongs to, or nil if there is none or it has expired at
 // now.
 func (m *Machine) Authenticate(text string, now int64) *Token {
-	rest, ok := strings.CutPrefix(text, tokenPrefix)
+	rest, ok := strings.CutPrefix(text, TokenPrefix)
 	id, _, _ := strings.Cut(rest, "_")
 	token := m.tokens.Load().byID[id]
 	if !ok || token == nil || expired(token.ExpiresAt, now) {

@@ -12,7 +12,6 @@ import (
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/cluster/backup"
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/inprocess"
 	"github.com/onced/onced/internal/tests/virtual"
@@ -55,12 +54,12 @@ func TestAnOutcomeCheckReachesTheTenantOfItsRequest(t *testing.T) {
 
 		// This claim was made before the route had settle-repeat.
 		o, err := g.nodes[0].Begin(t.Context(), &fsm.Command{
-			Kind: fsm.Kind_CLAIM, Surface: fsm.Surface_SURFACE_GATEWAY, Level: fsm.SpellingLevel, Namespace: identity.DefaultNamespace, Key: "old", Lease: 1000, Ttl: 60_000,
+			Kind: fsm.Kind_CLAIM, Surface: fsm.Surface_SURFACE_GATEWAY, Level: fsm.SpellingLevel, Namespace: protocol.DefaultNamespace, Key: "old", Lease: 1000, Ttl: 60_000,
 		}, 0)
 		if err != nil {
 			t.Fatal(err)
 		}
-		a := &attempt{Gateway: g.gateways[0], Key: fsm.Key{Namespace: identity.DefaultNamespace, Key: "old"}, Record: o.Record, settings: g.gateways[0].routes[0]}
+		a := &attempt{Gateway: g.gateways[0], Key: fsm.Key{Namespace: protocol.DefaultNamespace, Key: "old"}, Record: o.Record, settings: g.gateways[0].routes[0]}
 		if f := a.check(t.Context()); f.settlement != nil || !strings.Contains(f.text, "Host was not stored") {
 			t.Errorf("the outcome check has found %+v", f)
 		}

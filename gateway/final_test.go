@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/gateway/identity"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
@@ -123,7 +123,7 @@ func TestAListedPageReadsEveryRecordedResponse(t *testing.T) {
 		g.send(0, from("https://evil.example", "k", "201")).wants(201).replay().wantsHeader(allow)
 
 		g.send(0, from(page, "lost", "408")).wants(504)
-		resolve := &fsm.Command{Kind: fsm.Kind_RESOLVE, Namespace: identity.DefaultNamespace, Key: "lost", Fence: g.record("lost").Fence, Response: fsm.NewResponse(201, nil, nil)}
+		resolve := &fsm.Command{Kind: fsm.Kind_RESOLVE, Namespace: protocol.DefaultNamespace, Key: "lost", Fence: g.record("lost").Fence, Response: fsm.NewResponse(201, nil, nil)}
 		if _, err := g.nodes[0].Propose(t.Context(), resolve); err != nil {
 			t.Fatal(err)
 		}

@@ -5,7 +5,6 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/virtual"
 )
@@ -28,13 +27,13 @@ func TestTheOrderOfRepeatedQueryValuesCounts(t *testing.T) {
 func (g *rig) storedByRelease0180(key string, fingerprint, second []byte) {
 	g.t.Helper()
 	o, err := g.nodes[0].Begin(g.t.Context(), &fsm.Command{
-		Kind: fsm.Kind_CLAIM, Surface: fsm.Surface_SURFACE_GATEWAY, Level: fsm.SpellingLevel, Namespace: identity.DefaultNamespace, Key: key,
+		Kind: fsm.Kind_CLAIM, Surface: fsm.Surface_SURFACE_GATEWAY, Level: fsm.SpellingLevel, Namespace: protocol.DefaultNamespace, Key: key,
 		Fingerprint: fingerprint, FormerFingerprint: second, Lease: 60_000, Ttl: 3_600_000, OnLapse: fsm.OnLapse_BLOCK,
 	}, 0)
 	if err != nil || o.Code != fsm.Code_GRANTED {
 		g.t.Fatalf("claim: %v, %v", o, err)
 	}
-	g.complete(fsm.Key{Namespace: identity.DefaultNamespace, Key: key}, o.Record.Fence, "done")
+	g.complete(fsm.Key{Namespace: protocol.DefaultNamespace, Key: key}, o.Record.Fence, "done")
 }
 
 // fingerprintOfRelease0180 is that of a POST whose body is compared byte by byte.

@@ -23,6 +23,7 @@ import (
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway/identity"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/inprocess"
 	"github.com/onced/onced/internal/tests/virtual"
@@ -283,7 +284,7 @@ func (a *reply) replay() *reply {
 // record returns the record of a key.
 func (g *rig) record(key string) *fsm.Record {
 	g.t.Helper()
-	return g.recordIn(identity.DefaultNamespace, key)
+	return g.recordIn(protocol.DefaultNamespace, key)
 }
 
 func (g *rig) recordIn(namespace, key string) *fsm.Record {

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/gateway/identity"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
 )
@@ -272,7 +272,7 @@ func TestAFencedOwnerNeverRespondsAsIfItWereStored(t *testing.T) {
 		go func() { done <- g.send(0, post("/held", "k", "x")) }()
 		g.upstream.awaitHeld()
 		rec := g.wantsState("k", fsm.State_CLAIMED)
-		if _, err := g.nodes[0].Propose(t.Context(), &fsm.Command{Kind: fsm.Kind_FORGET, Namespace: identity.DefaultNamespace, Key: "k", Fence: rec.Fence, Force: true}); err != nil {
+		if _, err := g.nodes[0].Propose(t.Context(), &fsm.Command{Kind: fsm.Kind_FORGET, Namespace: protocol.DefaultNamespace, Key: "k", Fence: rec.Fence, Force: true}); err != nil {
 			t.Fatal(err)
 		}
 		g.upstream.open()

@@ -6,14 +6,14 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/gateway/identity"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
 const purchase = `{"customer":"c1","order":{"id":7},"amount":42}`
 
 func operationOf(key string) string {
-	return fsm.Key{Namespace: identity.DefaultNamespace, Key: key}.Operation()
+	return fsm.Key{Namespace: protocol.DefaultNamespace, Key: key}.Operation()
 }
 
 func comparing(then string) Settings {

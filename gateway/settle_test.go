@@ -18,8 +18,8 @@ import (
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/gateway/config"
-	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/internal/holder"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
 )
@@ -54,7 +54,7 @@ func TestTheFirstClientLearnsWhatTheServiceDid(t *testing.T) {
 		}
 		q := checks[0]
 		for name, want := range map[string]string{
-			"Onced-Operation": fsm.Key{Namespace: identity.DefaultNamespace, Key: "k"}.Operation(), "Onced-Fence": strconv.FormatUint(rec.Fence, 10), "Onced-Attempt": "1",
+			"Onced-Operation": fsm.Key{Namespace: protocol.DefaultNamespace, Key: "k"}.Operation(), "Onced-Fence": strconv.FormatUint(rec.Fence, 10), "Onced-Attempt": "1",
 			"X-Secret": "one", "Idempotency-Key": "",
 		} {
 			if got := q.header.Get(name); got != want {
@@ -336,7 +336,7 @@ func TestAnotherGatewaySettlesWhatADeadInstanceLeft(t *testing.T) {
 		waiting := make(chan *reply, 1)
 		go func() { waiting <- g.send(0, withWait(post("/charges", "k", "x"))) }()
 		eventually.True(t, "the note of gateway 0", func() bool {
-			rec, _ := g.nodes[1].Lookup(identity.DefaultNamespace, "k")
+			rec, _ := g.nodes[1].Lookup(protocol.DefaultNamespace, "k")
 			return rec.GetNote() != nil || rec.GetState() == fsm.State_COMPLETED
 		})
 		g.gateways[1].visitBlocked(t.Context(), func(a holder.UnknownAttempt) bool {
@@ -365,7 +365,7 @@ func TestAnOperatorsCheckIsMadeWhileAClientWaits(t *testing.T) {
 		go func() { waiting <- g.send(0, withWait(post("/charges?how=lost-after", "k", "x"))) }()
 		eventually.True(t, "two checks", func() bool { return len(service.asks()) > 1 })
 		o, err := g.nodes[0].Propose(t.Context(), &fsm.Command{
-			Kind: fsm.Kind_NOTE, Namespace: identity.DefaultNamespace, Key: "k", Fence: g.record("k").GetFence(), Note: fsm.CheckRequested,
+			Kind: fsm.Kind_NOTE, Namespace: protocol.DefaultNamespace, Key: "k", Fence: g.record("k").GetFence(), Note: fsm.CheckRequested,
 			Origin: &fsm.Origin{Repeat: []*fsm.Header{{Name: "X-Tenant", Value: "7"}}},
 		})
 		if err != nil || o.Code != fsm.Code_OK {
@@ -420,7 +420,7 @@ func TestOnlyLostAttemptsOfOwnRoutesAreAskedAbout(t *testing.T) {
 			g.wantsState(key, state)
 		}
 		for _, q := range service.asks()[asked:] {
-			if name := (fsm.Key{Namespace: identity.DefaultNamespace, Key: "lost"}).Operation(); q.header.Get("Onced-Operation") != name {
+			if name := (fsm.Key{Namespace: protocol.DefaultNamespace, Key: "lost"}).Operation(); q.header.Get("Onced-Operation") != name {
 				t.Errorf("the service was asked about another attempt: %v", q.header)
 			}
 		}

@@ -34,6 +34,9 @@ type HeldKey struct {
 // service.
 const TokenHeader = "Onced-Token"
 
+// DefaultNamespace is the namespace of callers without a credential, and of shared routes.
+const DefaultNamespace = "default"
+
 // ServiceNamespace returns the namespace in which the gateway of a service keeps the keys of a
 // caller. For the service orders and a caller with the namespace shop it is "orders/shop". Two
 // services never share a namespace, as their names have no slash. If the service has no name, it is

@@ -19,8 +19,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/onced/onced/api"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/tools/chaos/history"
 )
 
@@ -413,7 +413,7 @@ func (c *client) settle(n int64) {
 	}
 	fence := abandoned.record.Fence
 	c.do(&call{verb: "note", key: key, fence: fence}, request{command: &fsm.Command{
-		Kind: fsm.Kind_NOTE, Namespace: api.DefaultNamespace, Key: key, Fence: fence, Note: noteOf(fence),
+		Kind: fsm.Kind_NOTE, Namespace: protocol.DefaultNamespace, Key: key, Fence: fence, Note: noteOf(fence),
 	}})
 	c.pause(0, 50*time.Millisecond)
 	if c.dice.happens(0.6) {

@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"net/url"
 
-	"github.com/onced/onced/api"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/tools/chaos/fault"
 )
 
@@ -39,7 +39,7 @@ func blockedKeys(ctx context.Context, n *fault.Node) (names []string, err error)
 }
 
 func keyName(namespace, key string) string {
-	if namespace == api.DefaultNamespace {
+	if namespace == protocol.DefaultNamespace {
 		return key
 	}
 	return fmt.Sprintf("%s (namespace %q)", key, namespace)

@@ -14,6 +14,7 @@ import (
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/cmd/onced/internal/console"
+	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/cert"
 )
 
@@ -166,7 +167,7 @@ func (c *Credentials) Read() (file *cert.File, token string, err error) {
 		}
 	}
 	text = strings.TrimSpace(text)
-	if text != "" && (!strings.HasPrefix(text, "onced_") || strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' })) {
+	if text != "" && (!strings.HasPrefix(text, fsm.TokenPrefix) || strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' })) {
 		return nil, "", fmt.Errorf("%s does not contain a token: tokens begin with onced_, and `onced token create` prints one", from)
 	}
 	return file, text, nil
