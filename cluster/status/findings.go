@@ -330,3 +330,86 @@ func upkeepFindings(s Cluster) (all []Finding) {
 	}
 	return all
 }
+
+// Unreachable reports whether n gave no response. A node that responds and is not ready gives a reason.
+func (n Node) Unreachable() bool { return !n.Healthy && n.Reason == "" && n.AppliedIndex == 0 }
+
+// missing reports whether n is down or not ready, for another reason than damage.
+func (n Node) missing() bool { return !n.Healthy && !n.StoreDamaged }
+
+func (n Node) full() bool { return n.StoreLimit > 0 && n.StoreBytes >= n.StoreLimit }
+
+func (s Cluster) ids(match func(Node) bool) (ids []string) {
+	for _, n := range s.Nodes {
+		if match(n) {
+			ids = append(ids, n.ID)
+		}
+	}
+	return ids
+}
+
+func (s Cluster) count(match func(Node) bool) int { return len(s.ids(match)) }
+
+// nodesThat lists the nodes that match, as in "n1, n3".
+func (s Cluster) nodesThat(match func(Node) bool) string { return strings.Join(s.ids(match), ", ") }
+
+func (s Cluster) voters() int { return s.count(func(n Node) bool { return n.Voter }) }
+
+// reachesQuorum reports whether more than half of the voters responded.
+func (s Cluster) reachesQuorum() bool {
+	silent := s.count(func(n Node) bool { return n.Voter && n.Unreachable() })
+	return silent == 0 || 2*silent < s.voters()
+}
+
+// LastBackup returns when any node last heard of a stored backup, or 0.
+func (s Cluster) LastBackup() (last Stamp) {
+	for _, n := range s.Nodes {
+		last = max(last, n.LastBackup)
+	}
+	return last
+}
+
+// NodesBySettings groups the nodes by their settings for keys, as in ["n1, n2", "n3"].
+func (s Cluster) NodesBySettings() (groups []string) {
+	for _, n := range s.Nodes {
+		alike := s.nodesThat(func(other Node) bool { return other.SettingsDigest == n.SettingsDigest })
+		if n.SettingsDigest != "" && !slices.Contains(groups, alike) { // an unreachable node has no digest
+			groups = append(groups, alike)
+		}
+	}
+	return groups
+}
+
+// A rolling upgrade starts at release 0.18.0. The releases from 0.6.0 on have the same feature level and
+// the same preface, so only the version in a pong tells them apart. Earlier ones also have a lower level (cluster.ErrOldRelease).
+
+// UpgradeStep says how to upgrade a cluster that has a node which is TooOld.
+const UpgradeStep = "a rolling upgrade starts at 0.18.0: stop all nodes and start them all with the new release, or first upgrade each node to 0.18.0"
+
+// TooOld reports whether version is that of a release before 0.18.0.
+func TooOld(version string) bool {
+	var minor int
+	_, err := fmt.Sscanf(version, "0.%d.", &minor)
+	return err == nil && minor < 18
+}
+
+// Age returns a duration in the largest unit of which it has at least two: 90m, or 3h.
+func Age(d time.Duration) string {
+	switch {
+	case d >= 48*time.Hour:
+		return fmt.Sprintf("%dd", d/(24*time.Hour))
+	case d >= 2*time.Hour:
+		return fmt.Sprintf("%dh", d/time.Hour)
+	case d >= 2*time.Minute:
+		return fmt.Sprintf("%dm", d/time.Minute)
+	}
+	return fmt.Sprintf("%ds", max(0, d/time.Second))
+}
+
+// Counted returns "1 key" or "2 keys".
+func Counted(n int64, noun string) string {
+	if n != 1 {
+		noun += "s"
+	}
+	return fmt.Sprint(n, " ", noun)
+}

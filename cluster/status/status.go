@@ -128,3 +128,91 @@ func FormatID(id []byte) string {
 	}
 	return uuid.UUID(id).String()
 }
+
+// Leadership says who leads, as far as one node knows without asking another. It is the response of
+// GET /v1/cluster/leader.
+type Leadership struct {
+	Node   string `json:"node"`   // the one that was asked
+	Leader string `json:"leader"` // "" while no living leader is known
+	Term   uint64 `json:"term"`
+	// Changes has the latest change of leader first. While there is no leader, that one is under way.
+	Changes []LeaderChange `json:"changes"`
+}
+
+// LeaderChange says which node became the leader, when, and what became of the one before.
+type LeaderChange struct {
+	Leader string `json:"leader"` // "" while the change is under way
+	Term   uint64 `json:"term"`
+	At     Stamp  `json:"at,omitempty"` // when the leader began to accept commands
+	// Previous is the leader before, if any. Lost is when it was found dead, was last heard, or
+	// lost its majority. It is 0 if that node transferred leadership.
+	Previous string `json:"previous,omitempty"`
+	Lost     Stamp  `json:"lost,omitempty"`
+}
+
+// EndingToken is a secret that is in use, and will soon be refused. Its holder needs a new one
+// before then. There are two kinds:
+//
+//   - "old": a rotation has replaced the secret, and it was used in the last 15 minutes.
+//   - "current": the token expires within 14 days, or within a third of its life if that is less,
+//     and it was used in the last 7 days. So a token for 90 days is ending from day 76, and one for
+//     3 hours in its last hour.
+//
+// An expired secret stays in the list as long as its last use is within those 15 minutes or 7 days.
+type EndingToken struct {
+	Name   string `json:"name"`
+	Secret string `json:"secret"`
+	EndsAt Stamp  `json:"ends_at"`
+	UsedAt Stamp  `json:"used_at"`
+}
+
+// OldSecret and CurrentSecret are the values of EndingToken.Secret.
+const (
+	OldSecret     = "old"
+	CurrentSecret = "current"
+)
+
+// UniqueField is a unique field in the status of the cluster.
+type UniqueField struct {
+	Field string `json:"field"`
+	State string `json:"state"`
+	// Indexed is how many resources the index covers. While the field is removed, it counts the index entries that were passed.
+	Indexed    int64 `json:"indexed"`
+	Duplicates int64 `json:"duplicates"`
+	// StuckAt is a resource with more than fsm.MaxIndexedValues values. The build continues once it is deleted.
+	StuckAt *ResourceName `json:"stuck_at,omitempty"`
+}
+
+// ResourceName identifies a resource among those of all namespaces.
+type ResourceName struct {
+	Namespace string `json:"namespace"`
+	ID        string `json:"id"`
+}
+
+// The values of UniqueField.State. fsm.proto explains them.
+const (
+	UniqueBuilding = "building"
+	UniqueChecking = "checking"
+	UniqueComplete = "complete"
+	UniqueRemoving = "removing"
+)
+
+var uniqueStates = map[fsm.UniqueState]string{
+	fsm.UniqueState_BUILDING: UniqueBuilding, fsm.UniqueState_CHECKING: UniqueChecking, fsm.UniqueState_COMPLETE_INDEX: UniqueComplete, fsm.UniqueState_REMOVING: UniqueRemoving,
+}
+
+// UniqueFieldsOf returns the cluster's unique fields, sorted by name.
+func UniqueFieldsOf(meta *fsm.Meta) []UniqueField {
+	all := []UniqueField{}
+	for _, f := range meta.UniqueFields {
+		s := UniqueField{Field: f.Name, State: uniqueStates[f.State], Indexed: f.Visited, Duplicates: f.Duplicates}
+		if f.State == fsm.UniqueState_COMPLETE_INDEX {
+			s.Indexed = meta.Resources
+		}
+		if resource, stuck := f.StuckAt(); stuck {
+			s.StuckAt = &ResourceName{resource.Namespace, resource.Key}
+		}
+		all = append(all, s)
+	}
+	return all
+}
