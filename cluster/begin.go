@@ -30,7 +30,7 @@ func (n *Node) Replay(c *fsm.Command) *fsm.Outcome {
 		return nil
 	}
 	n.duplicates.dropEmpty(c)
-	o, _ := n.local.decide(c) // nil after an error, which Begin reports
+	o, _, _ := n.local.decide(c) // nil after an error, which Begin reports
 	return n.met.count(o)
 }
 
@@ -91,7 +91,7 @@ func (n *Node) begin(ctx context.Context, c *fsm.Command, wait time.Duration) (*
 		if err := n.ready.checkRemoved(); err != nil {
 			return nil, err
 		}
-		o, known, err := n.local.find(c)
+		o, known, err := n.local.decide(c)
 		if o != nil || err != nil {
 			return n.met.count(o), err
 		}

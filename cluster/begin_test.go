@@ -180,7 +180,7 @@ func TestDuplicatesAreReportedAndOnlyFinalOutcomesAreLocal(t *testing.T) {
 		var log sharedLog
 		c := startCluster(t, 1, func(cfg *Config) { cfg.Log = slog.New(slog.NewTextHandler(&log, nil)) })
 		local := func(cmd *fsm.Command) fsm.Code {
-			o, err := c.nodes[0].local.decide(cmd)
+			o, _, err := c.nodes[0].local.decide(cmd)
 			if err != nil {
 				t.Fatal(err)
 			}

@@ -32,13 +32,8 @@ func (l *local) predatesNode() bool {
 // decide decides a retry from this node's state, or returns nil if c must go through the log. The state
 // may be outdated, so decide trusts only a completed record that does not expire within MaxClockSkew.
 // Such a record changes only if an operator forgets it.
-func (l *local) decide(c *fsm.Command) (*fsm.Outcome, error) {
-	o, _, err := l.find(c)
-	return o, err
-}
-
-// find is decide, and also reports whether it has seen a record of the key.
-func (l *local) find(c *fsm.Command) (_ *fsm.Outcome, known bool, _ error) {
+// known says whether it has seen a record of the key.
+func (l *local) decide(c *fsm.Command) (_ *fsm.Outcome, known bool, _ error) {
 	if loading, _, _ := l.state.Loading(); loading || c.Kind == fsm.Kind_CANCEL || l.state.Meta().FeatureLevel < fsm.OldestLevel || l.predatesNode() {
 		return nil, false, nil
 	}

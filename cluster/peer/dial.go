@@ -114,7 +114,7 @@ func (t *Transport) introduce(ctx context.Context, c *conn, why purpose, want no
 		Purpose: why, ID: self.id, Incarnation: self.incarnation, Cluster: self.roster.Cluster, Index: self.roster.Index,
 		WantID: want.ID, WantIncarnation: want.Incarnation,
 	}
-	if _, err := c.Write(p.append(nil)); err != nil {
+	if _, err := c.Write(p.encode()); err != nil {
 		return fmt.Errorf("say who dials: %w", err)
 	}
 	reply, err := readResponse(c)

@@ -255,10 +255,7 @@ func newIdentity(nodeID string) identity {
 }
 
 func save(to Keeper, id identity) error {
-	data, err := json.MarshalIndent(id, "", "  ")
-	if err != nil {
-		return fmt.Errorf("encode identity: %w", err)
-	}
+	data, _ := json.MarshalIndent(id, "", "  ") // an identity can always be encoded
 	return to.Save(append(data, '\n'))
 }
 

@@ -126,16 +126,14 @@ func (t *Transport) Bootstrap(ctx context.Context) error {
 }
 
 func (t *Transport) meetAll(ctx context.Context, self local) []meeting {
-	var meetings []meeting
-	for _, p := range self.list {
-		if p.ID != self.id {
-			meetings = append(meetings, meeting{peer: p})
-		}
-	}
+	others := slices.DeleteFunc(slices.Clone(self.list), func(p Peer) bool { return p.ID == self.id })
+	meetings := make([]meeting, len(others))
 	var asking sync.WaitGroup
-	for i := range meetings {
-		m := &meetings[i]
-		asking.Go(func() { m.hello, m.err = t.askHello(ctx, node{ID: m.peer.ID, Addr: m.peer.Addr}) })
+	for i, p := range others {
+		asking.Go(func() {
+			h, err := t.askHello(ctx, node{ID: p.ID, Addr: p.Addr})
+			meetings[i] = meeting{p, h, err}
+		})
 	}
 	asking.Wait()
 	return meetings

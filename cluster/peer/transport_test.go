@@ -66,7 +66,7 @@ func (n *machine) connect(p preface) (net.Conn, response) {
 	}
 	t.Cleanup(func() { c.Close() })
 	_ = c.SetDeadline(time.Now().Add(testTimeout))
-	if _, err := c.Write(p.append(nil)); err != nil {
+	if _, err := c.Write(p.encode()); err != nil {
 		t.Fatal(err)
 	}
 	a, err := readResponse(c)
@@ -254,7 +254,7 @@ func TestOtherVersionIsToldSo(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer c.Close()
-	b := examplePreface().append(nil)[:frameHeader]
+	b := examplePreface().encode()[:frameHeader]
 	b[len(magic)]++
 	if _, err := c.Write(b); err != nil {
 		t.Fatal(err)

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 	"strings"
 
 	"github.com/onced/onced/internal/limits"
@@ -76,14 +77,9 @@ var (
 	errVersion = errors.New("it speaks another version of the peer protocol")
 )
 
-func (p preface) append(b []byte) []byte {
-	body := appendString([]byte{byte(p.Purpose)}, p.ID)
-	body = append(body, p.Incarnation[:]...)
-	body = append(body, p.Cluster[:]...)
-	body = binary.BigEndian.AppendUint64(body, p.Index)
-	body = appendString(body, p.WantID)
-	body = append(body, p.WantIncarnation[:]...)
-	return appendFrame(b, body)
+func (p preface) encode() []byte {
+	index := binary.BigEndian.AppendUint64(nil, p.Index)
+	return frame([]byte{byte(p.Purpose)}, withLength(p.ID), p.Incarnation[:], p.Cluster[:], index, withLength(p.WantID), p.WantIncarnation[:])
 }
 
 func readPreface(r io.Reader) (p preface, err error) {
@@ -112,11 +108,8 @@ func readPreface(r io.Reader) (p preface, err error) {
 	return p, nil
 }
 
-func (a response) append(b []byte) []byte {
-	body := appendString([]byte{byte(a.Code)}, a.ID)
-	body = append(body, a.Incarnation[:]...)
-	body = append(body, oneLine(a.Reason)...)
-	return appendFrame(b, body)
+func (a response) encode() []byte {
+	return frame([]byte{byte(a.Code)}, withLength(a.ID), a.Incarnation[:], []byte(oneLine(a.Reason)))
 }
 
 // oneLine makes a reason printable, and cuts it to maxReason bytes. It may quote errors of any
@@ -154,11 +147,10 @@ func readResponse(r io.Reader) (a response, err error) {
 
 const frameHeader = len(magic) + 1 + 2
 
-func appendFrame(b, body []byte) []byte {
-	b = append(b, magic...)
-	b = append(b, protocolVersion)
-	b = binary.BigEndian.AppendUint16(b, uint16(len(body)))
-	return append(b, body...)
+func frame(fields ...[]byte) []byte {
+	body := slices.Concat(fields...)
+	length := binary.BigEndian.AppendUint16(nil, uint16(len(body)))
+	return slices.Concat([]byte(magic), []byte{protocolVersion}, length, body)
 }
 
 // readFrame reads a frame, and no byte after it. It checks the header before it reads the body.
@@ -184,9 +176,7 @@ func readFrame(r io.Reader) ([]byte, error) {
 	return b, nil
 }
 
-func appendString(b []byte, s string) []byte {
-	return append(append(b, byte(len(s))), s...)
-}
+func withLength(s string) []byte { return append([]byte{byte(len(s))}, s...) }
 
 // cursor takes fields off the front of a body. After the end it returns zeros, and sets short.
 type cursor struct {

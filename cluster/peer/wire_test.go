@@ -27,23 +27,23 @@ const (
 
 func TestPrefaceAndResponseKeepTheirEncoding(t *testing.T) {
 	p := examplePreface()
-	if got := hex.EncodeToString(p.append(nil)); got != goldenPreface {
+	if got := hex.EncodeToString(p.encode()); got != goldenPreface {
 		t.Errorf("preface v1 changed:\n got %s\nwant %s\nother releases could no longer be talked to; add a version instead", got, goldenPreface)
 	}
-	if got, err := readPreface(bytes.NewReader(p.append(nil))); err != nil || got != p {
+	if got, err := readPreface(bytes.NewReader(p.encode())); err != nil || got != p {
 		t.Errorf("read %+v, %v", got, err)
 	}
 	a := response{Code: CodeReplaced, ID: "n1", Incarnation: tag{0xb1, 15: 0xb2}, Reason: "why"}
-	if got := hex.EncodeToString(a.append(nil)); got != goldenResponse {
+	if got := hex.EncodeToString(a.encode()); got != goldenResponse {
 		t.Errorf("response v1 changed:\n got %s\nwant %s\nother releases could no longer be talked to; add a version instead", got, goldenResponse)
 	}
-	if got, err := readResponse(bytes.NewReader(a.append(nil))); err != nil || got != a {
+	if got, err := readResponse(bytes.NewReader(a.encode())); err != nil || got != a {
 		t.Errorf("read %+v, %v", got, err)
 	}
 }
 
 func TestReadingAPrefaceTakesNoByteTooMany(t *testing.T) {
-	r := bytes.NewReader(append(examplePreface().append(nil), "rest"...))
+	r := bytes.NewReader(append(examplePreface().encode(), "rest"...))
 	if _, err := readPreface(r); err != nil {
 		t.Fatal(err)
 	}
@@ -71,8 +71,8 @@ func TestPrefaceThatIsNoneIsRefused(t *testing.T) {
 		{"purpose zero", edit(func(b []byte) []byte { b[8] = 0; return b }), "purpose 0"},
 		{"id with a newline", edit(func(b []byte) []byte { b[10] = '\n'; return b }), "who dials"},
 		{"expected id with a space", edit(func(b []byte) []byte { b[53] = ' '; return b }), "invalid node id"},
-		{"no incarnation", preface{Purpose: forHello, ID: "n2"}.append(nil), "who dials"},
-		{"no id", preface{Purpose: forHello, Incarnation: inc2}.append(nil), "who dials"},
+		{"no incarnation", preface{Purpose: forHello, ID: "n2"}.encode(), "who dials"},
+		{"no id", preface{Purpose: forHello, Incarnation: inc2}.encode(), "who dials"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			_, err := readPreface(bytes.NewReader(tt.b))
@@ -83,11 +83,11 @@ func TestPrefaceThatIsNoneIsRefused(t *testing.T) {
 
 func TestRefusalIsOneLineOfBoundedText(t *testing.T) {
 	a := response{Code: CodeUnproven, ID: "n1", Incarnation: inc1, Reason: "a\nb\x1b[2J" + strings.Repeat("é", 2*maxReason)}
-	got, err := readResponse(bytes.NewReader(a.append(nil)))
+	got, err := readResponse(bytes.NewReader(a.encode()))
 	if err != nil || len(got.Reason) != maxReason || !strings.HasPrefix(got.Reason, "a?b?[2J??") {
 		t.Errorf("read a reason of %d bytes, %.20q, %v", len(got.Reason), got.Reason, err)
 	}
-	forged := bytes.Replace(response{Code: CodeUnproven, ID: "n1", Incarnation: inc1, Reason: "a-b"}.append(nil), []byte("a-b"), []byte("a\nb"), 1)
+	forged := bytes.Replace(response{Code: CodeUnproven, ID: "n1", Incarnation: inc1, Reason: "a-b"}.encode(), []byte("a-b"), []byte("a\nb"), 1)
 	_, err = readResponse(bytes.NewReader(forged))
 	wantError(t, err, "not text")
 }
@@ -120,10 +120,10 @@ func TestLargestHelloFitsIntoItsMessage(t *testing.T) {
 func FuzzPreface(f *testing.F) {
 	good, _ := hex.DecodeString(goldenPreface)
 	f.Add(good)
-	f.Add(preface{Purpose: forHello, ID: "n1", Incarnation: inc1}.append(nil))
+	f.Add(preface{Purpose: forHello, ID: "n1", Incarnation: inc1}.encode())
 	f.Fuzz(func(t *testing.T, b []byte) {
 		p, err := readPreface(bytes.NewReader(b))
-		if err == nil && !bytes.HasPrefix(b, p.append(nil)) {
+		if err == nil && !bytes.HasPrefix(b, p.encode()) {
 			t.Errorf("%+v is encoded in two ways", p)
 		}
 		for _, l := range []local{formedLocal(), formingLocal(), joiningLocal(), joinedLocal()} {
@@ -139,7 +139,7 @@ func FuzzResponse(f *testing.F) {
 	f.Add(good)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		a, err := readResponse(bytes.NewReader(b))
-		if err == nil && !bytes.HasPrefix(b, a.append(nil)) {
+		if err == nil && !bytes.HasPrefix(b, a.encode()) {
 			t.Errorf("%+v is encoded in two ways", a)
 		}
 	})

@@ -39,7 +39,7 @@ func (f *filter) install(rpc raft.RPC, sent *raft.InstallSnapshotRequest) bool {
 	drained := make(chan struct{})
 	go func() { // ends with the connection at the latest
 		defer close(drained)
-		feed(pipeWriter, rpc.Reader, snapshotSilence)
+		feed(pipeWriter, rpc.Reader)
 	}()
 	f.installing.Store(true)
 	response, open := f.ask(raft.RPC{Command: rpc.Command, Reader: raftReads})
@@ -63,11 +63,11 @@ func decline(rpc raft.RPC, response *raft.InstallSnapshotResponse, err error) {
 	rpc.Respond(response, err)
 }
 
-// feed copies a snapshot from a connection to a pipe. If nothing arrives for the time silence,
+// feed copies a snapshot from a connection to a pipe. If nothing arrives for snapshotSilence,
 // the reader of the pipe gets an error. feed reads the connection to the end, even if nobody
 // reads the pipe any more.
-func feed(to *io.PipeWriter, from io.Reader, silence time.Duration) {
-	silent := time.AfterFunc(silence, func() { to.CloseWithError(errSilent) })
+func feed(to *io.PipeWriter, from io.Reader) {
+	silent := time.AfterFunc(snapshotSilence, func() { to.CloseWithError(errSilent) })
 	defer silent.Stop()
 	for piece := make([]byte, 128<<10); ; {
 		n, err := from.Read(piece)
@@ -77,7 +77,7 @@ func feed(to *io.PipeWriter, from io.Reader, silence time.Duration) {
 			to.CloseWithError(err)
 			return
 		}
-		silent.Reset(silence)
+		silent.Reset(snapshotSilence)
 	}
 }
 
@@ -105,7 +105,7 @@ func (t *Transport) sendSnapshot(id raft.ServerID, addr raft.ServerAddress, req 
 			*resp = response
 			return err
 		case <-ticks:
-			if s.giveUp(time.Second) {
+			if s.giveUp() {
 				return errSnapshotLost
 			}
 		}
@@ -138,14 +138,14 @@ func (s *sending) Read(b []byte) (int, error) {
 	return s.data.Read(b)
 }
 
-// giveUp reports whether the connection is dead. Call it once in each interval.
-func (s *sending) giveUp(interval time.Duration) bool {
+// giveUp reports whether the connection is dead. Call it once a second.
+func (s *sending) giveUp() bool {
 	if !s.mu.TryLock() { // a Read is in progress. It may sleep, and virtual time stops while a goroutine waits for a lock
 		return false
 	}
 	defer s.mu.Unlock()
 	if s.heard.Swap(false) {
-		s.ignored += interval
+		s.ignored += time.Second
 	}
 	if s.ignored >= snapshotSilence {
 		s.data = nil

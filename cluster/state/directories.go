@@ -79,18 +79,15 @@ const (
 // second. The store calls pause after each 32 KiB, which are allowed 2 ms: if they took 0.5 ms,
 // pause sleeps for 1.5 ms. Otherwise a flush would take a processor for some tenths of a second, on
 // all nodes at about the same time, and requests would wait for it.
-func pace() (pause func(n int64)) { return paced(time.Now, time.Sleep) }
-
-// paced is pace with a clock that tests can replace.
-func paced(now func() time.Time, sleep func(time.Duration)) (pause func(n int64)) {
-	due := now() // the earliest time at which the work so far may be done
+func pace() (pause func(n int64)) {
+	due := time.Now() // the earliest time at which the work so far may be done
 	return func(n int64) {
 		due = due.Add(time.Duration(n * int64(time.Second) / paceBytes))
-		switch early := due.Sub(now()); {
+		switch early := time.Until(due); {
 		case early >= minPause:
-			sleep(min(early, maxPause))
+			time.Sleep(min(early, maxPause))
 		case early < -maxLag:
-			due = now().Add(-maxLag)
+			due = time.Now().Add(-maxLag)
 			fallthrough
 		default:
 			runtime.Gosched() // no pause is due, but let requests run

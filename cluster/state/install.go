@@ -72,10 +72,7 @@ func (s *State) readCurrent() (c current, err error) {
 }
 
 func (s *State) writeCurrent(c current) error {
-	data, err := json.Marshal(c)
-	if err != nil {
-		return fmt.Errorf("encode %s: %w", currentFile, err)
-	}
+	data, _ := json.Marshal(c) // numbers can always be encoded
 	return s.disk.WriteFile(filepath.Join(s.dir, currentFile), append(data, '\n'))
 }
 

@@ -21,14 +21,12 @@ const (
 // Load makes dir the state of a node of a new cluster, from the snapshot stream of a backup. It
 // leaves out what belongs to the cluster that the backup is from. When Load returns, everything
 // is checked and on disk. After an error the caller must remove dir.
-func Load(dir string, stream io.Reader) error {
-	if err := load(dir, stream); err != nil {
-		return fmt.Errorf("load state: %w", err)
-	}
-	return nil
-}
-
-func load(dir string, stream io.Reader) error {
+func Load(dir string, stream io.Reader) (err error) {
+	defer func() {
+		if err != nil {
+			err = fmt.Errorf("load state: %w", err)
+		}
+	}()
 	s := &State{dir: dir, disk: defaultDisk()}
 	if err := s.disk.MakeDir(dir); err != nil {
 		return err
@@ -43,7 +41,7 @@ func load(dir string, stream io.Reader) error {
 	if err := withMachine(s.disk, s.storeDir(c.Store), forCheck, verify); err != nil {
 		return err
 	}
-	err := withMachine(s.disk, s.storeDir(c.Store), StoreOptions{}, func(data Store, m *fsm.Machine) error {
+	err = withMachine(s.disk, s.storeDir(c.Store), StoreOptions{}, func(data Store, m *fsm.Machine) error {
 		if err := m.Reseat(); err != nil { // forgets the old cluster, its nodes and its log
 			return err
 		}

@@ -2,24 +2,25 @@ package state
 
 import (
 	"testing"
+	"testing/synctest"
 	"time"
 )
 
-func TestPace(t *testing.T) {
+func TestPace(t *testing.T) { synctest.Test(t, testPace) }
+
+func testPace(t *testing.T) {
 	if defaultDisk().(directories).pebble.Pace == nil {
 		t.Error("the store of a node is not paced")
 	}
 	const step = paceBytes / 1000 // due a millisecond after the one before
-	var now time.Time
-	var slept time.Duration
-	pause := paced(func() time.Time { return now }, func(d time.Duration) { slept, now = slept+d, now.Add(d) })
+	pause := pace()
 	work := func(steps int, each time.Duration) (rested time.Duration) {
-		before := slept
+		startedAt := time.Now()
 		for range steps {
-			now = now.Add(each)
+			time.Sleep(each)
 			pause(step)
 		}
-		return slept - before
+		return time.Since(startedAt) - time.Duration(steps)*each
 	}
 	about := func(what string, got, want time.Duration) {
 		t.Helper()
@@ -31,9 +32,9 @@ func TestPace(t *testing.T) {
 	about("where the work itself is too slow", work(100, 3*time.Millisecond), 0)
 	about("as it makes up for that", work(20, 0), 0)
 	about("once it has made up for what it may", work(100, 0), 70*time.Millisecond)
-	before := slept
+	startedAt := time.Now()
 	pause(paceBytes)
-	if got := slept - before; got != maxPause {
+	if got := time.Since(startedAt); got != maxPause {
 		t.Errorf("after a second's work at once it rests for %v, want %v", got, maxPause)
 	}
 }

@@ -1,12 +1,10 @@
 package state
 
 import (
-	"errors"
 	"fmt"
 	"io"
 	"slices"
 	"sync"
-	"syscall"
 	"time"
 
 	"github.com/onced/onced/fsm"
@@ -178,20 +176,4 @@ func (w *countingReader) Read(b []byte) (int, error) {
 type fullDisk struct {
 	written int64  // the bytes of the snapshot that had arrived
 	applied uint64 // State.Applied at that time
-}
-
-// noteUnpacked takes the result of unpacking a snapshot.
-func (k *sink) noteUnpacked(err error) {
-	var full *fullDisk
-	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
-		full = &fullDisk{k.written, k.state.Applied()}
-	}
-	k.state.fullDisk.Store(full)
-}
-
-// noteWritten forgets a full disk once this snapshot has got further than the one that did not fit.
-func (k *sink) noteWritten() {
-	if full := k.state.fullDisk.Load(); full != nil && k.written > full.written {
-		k.state.fullDisk.Store(nil)
-	}
 }

@@ -6,6 +6,7 @@ import (
 	"io"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -274,7 +275,9 @@ func (k *sink) Write(p []byte) (int, error) {
 		return 0, errors.New("write snapshot: it has ended")
 	}
 	k.written += int64(len(p))
-	k.noteWritten()
+	if full := k.state.fullDisk.Load(); full != nil && k.written > full.written { // it has got further than the one that did not fit
+		k.state.fullDisk.Store(nil)
+	}
 	k.show("this node receives the keys of the leader", fmt.Sprint(k.written>>20, " MiB"))
 	return k.stream.Write(p)
 }
@@ -287,7 +290,11 @@ func (k *sink) end(cause error) error {
 	k.stream.CloseWithError(cause)
 	k.stream = nil
 	err := <-k.unpacked
-	k.noteUnpacked(err)
+	var full *fullDisk
+	if errors.Is(err, syscall.ENOSPC) || errors.Is(err, syscall.EDQUOT) {
+		full = &fullDisk{k.written, k.state.Applied()}
+	}
+	k.state.fullDisk.Store(full)
 	return err
 }
 

@@ -33,9 +33,8 @@ type Options struct {
 	// OnBlocked is called with the keys that nobody may claim from now on, until
 	// their outcome is settled.
 	OnBlocked func([]fsm.Held)
-	// OnApply is called after each batch: how many log entries and commands it
-	// had, and how long it took.
-	OnApply func(entries, commands int, took time.Duration)
+	// OnApply is called after each batch, with the time that it took.
+	OnApply func(took time.Duration)
 	// OnSnapshot is called after each snapshot of raft's own: how long it took, and how
 	// many bytes were written to disk meanwhile. It may be nil.
 	OnSnapshot func(took time.Duration, wrote uint64)
@@ -246,10 +245,8 @@ func (s *State) ApplyBatch(logs []*raft.Log) []any {
 		<-s.opts.Closed
 		return responses
 	}
-	commands := 0
 	for i, outcomes := range applied.Outcomes {
 		responses[i] = outcomes
-		commands += len(outcomes)
 	}
 	if s.opts.OnChange != nil && len(applied.Changed) > 0 {
 		s.opts.OnChange(applied.Changed)
@@ -258,7 +255,7 @@ func (s *State) ApplyBatch(logs []*raft.Log) []any {
 		s.opts.OnBlocked(applied.Blocked)
 	}
 	if s.opts.OnApply != nil {
-		s.opts.OnApply(len(logs), commands, time.Since(startedAt))
+		s.opts.OnApply(time.Since(startedAt))
 	}
 	return responses
 }

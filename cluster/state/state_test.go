@@ -175,10 +175,10 @@ func files(t *testing.T, dir string) (list string) {
 
 func TestEachEntryGetsItsOwnOutcomes(t *testing.T) {
 	var changed []fsm.Key
-	var entries, commands int
+	var batches int
 	o := options(t)
 	o.OnChange = func(keys []fsm.Key) { changed = append(changed, keys...) }
-	o.OnApply = func(e, c int, _ time.Duration) { entries, commands = entries+e, commands+c }
+	o.OnApply = func(time.Duration) { batches++ }
 	s, err := Open(filepath.Join(t.TempDir(), "state"), o)
 	check(t, err)
 	defer s.Close()
@@ -206,8 +206,8 @@ func TestEachEntryGetsItsOwnOutcomes(t *testing.T) {
 	s.Apply(&raft.Log{Index: 5, Term: 1, Data: encode(t, 5, &fsm.Command{
 		Kind: fsm.Kind_RELEASE, RequestId: id(5), Namespace: "default", Key: "claim-3", Fence: rec.Fence,
 	})})
-	if entries != 6 || commands != 6 {
-		t.Errorf("OnApply got %d entries and %d commands, want 6 and 6", entries, commands)
+	if batches != 3 {
+		t.Errorf("OnApply was called for %d batches, want 3", batches)
 	}
 	if len(changed) != 1 || changed[0] != (fsm.Key{Namespace: "default", Key: "claim-3"}) {
 		t.Errorf("OnChange got the keys %v, want the one released", changed)

@@ -37,8 +37,8 @@ func (platform) Preflight(string, bool, *slog.Logger) error { return nil }
 func (pl platform) State(o state.Options) (*state.State, error) {
 	o.Disk = stores{pl.disk, pl.process.host.world.violate}
 	onApply := o.OnApply
-	o.OnApply = func(entries, commands int, took time.Duration) {
-		onApply(entries, commands, took)
+	o.OnApply = func(took time.Duration) {
+		onApply(took)
 		select {
 		case pl.process.applied <- struct{}{}:
 		default:
