@@ -159,8 +159,7 @@ func (e *elections) reaches(leader string) bool {
 // leaderless reports whether this node knows no living leader.
 func (e *elections) leaderless() bool { return e.step(election.Tick{}).leaderless }
 
-// cutOffFrom returns the leader that this node hears but cannot send commands to, and for how long.
-// It returns "" if there is none, or if that has lasted only briefly (Election.CutOffFrom).
+// cutOffFrom is Election.CutOffFrom.
 func (e *elections) cutOffFrom() (leader string, since time.Duration) {
 	if !e.raft.running.Load() {
 		return "", 0
@@ -170,8 +169,7 @@ func (e *elections) cutOffFrom() (leader string, since time.Duration) {
 	return e.election.CutOffFrom()
 }
 
-// CanLead, MayStand and MayGrant implement raftfix.Candidate. Through them, raft's transport asks
-// whether this node can lead, may stand for election, and may grant another node a pre-vote.
+// CanLead, MayStand and MayGrant implement raftfix.Candidate.
 func (e *elections) CanLead() bool  { return e.health.fitness().CanLead() }
 func (e *elections) MayStand() bool { return e.step(election.Tick{}).mayStand }
 

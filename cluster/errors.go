@@ -11,17 +11,15 @@ import (
 var (
 	// ErrUnavailable: no certain response from a majority in time. After Propose, the command may
 	// have been applied. After Begin with a claim, the caller must not run the request.
+	// A request that fails with ErrRemoved, ErrDamaged, ErrBehind or a NotFormedError matches it too.
 	ErrUnavailable = errors.New("no quorum in time")
 	// ErrRemoved: this node was removed from its cluster, and refuses everything. Ask another node.
-	// Requests that fail for this reason also match ErrUnavailable.
 	ErrRemoved = errors.New("this node was removed from its cluster: send requests to another node, and stop this one")
 	// ErrDamaged: this node's store is damaged, and the node refuses all keys. Ask another node.
-	// Requests that fail for this reason also match ErrUnavailable.
 	ErrDamaged = state.ErrDamaged
 	// ErrLoading: a read met a store that has yet to load its keys, as after a snapshot. Ask again.
 	ErrLoading = state.ErrLoading
 	// ErrBehind: there is a quorum, but this node has yet to apply what it has committed. Ask another node.
-	// Requests that fail for this reason also match ErrUnavailable.
 	ErrBehind = errors.New("this node has not caught up with its cluster yet")
 	// ErrUnknownNode: no node has that id.
 	ErrUnknownNode = errors.New("no such node")
@@ -34,7 +32,6 @@ var (
 )
 
 // NotFormedError says that this node belongs to no cluster yet, so nothing was applied. Ask another node.
-// Requests that fail for this reason also match ErrUnavailable.
 type NotFormedError struct {
 	// Reason is that of Ready. It is for operators, and names the addresses of nodes.
 	Reason error

@@ -58,7 +58,7 @@ func (h *health) reports() (all []election.Report) {
 	return all
 }
 
-// writing returns how long the sync in progress has taken, or 0. A vote has two syncs: half its time counts.
+// writing returns how long the sync in progress has taken, or 0.
 func (h *health) writing() time.Duration {
 	if startedAt := h.votingAt.Load(); startedAt != nil {
 		return max(h.logs.Stalled(), time.Since(*startedAt)/2)
@@ -77,7 +77,6 @@ func (h *health) syncTimes() (last, recent time.Duration) {
 // maxSync caps the noted time of a sync, so that the election timeout grows by at most 10 s.
 const maxSync = 2500 * time.Millisecond
 
-// noteSync notes how long a sync took.
 func (h *health) noteSync(took time.Duration) {
 	h.mu.Lock()
 	defer h.mu.Unlock()

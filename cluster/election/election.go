@@ -41,8 +41,7 @@ const (
 	electionSyncs = 5
 )
 
-// Election is one node's part in elections. Step gives it events (events.go). A candidate's side is in
-// round.go. It is not safe for concurrent use.
+// Election is one node's part in elections. It is not safe for concurrent use.
 type Election struct {
 	id        string
 	heartbeat time.Duration // how long a leader may be silent

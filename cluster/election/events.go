@@ -5,9 +5,6 @@ import (
 	"time"
 )
 
-// Election.Step takes a View and an Event, and returns Actions. election.go shows them in an example.
-// Before a candidate starts an election ("stands"), it asks each voter for a pre-vote: "would you elect me?"
-
 // View is what a node knows at the moment of an event.
 type View struct {
 	Term    uint64

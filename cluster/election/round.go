@@ -19,9 +19,9 @@ const (
 	eagerTime = time.Second
 )
 
-// round is a candidate's try to get a majority of pre-votes, which say that a voter would elect it. It
-// asks every other voter, and asks again after a refusal. With a majority it has raft begin an election
-// (Stand). It gives up after a quarter of the heartbeat timeout, or if a voter will stand itself (Better).
+// round is a candidate's try to get a majority of pre-votes. It asks every other voter, and asks again
+// after a refusal. With a majority it has raft begin an election (Stand). It gives up after a quarter
+// of the heartbeat timeout, or if a voter will stand itself (Better).
 type round struct {
 	Candidacy
 	startedAt  time.Time

@@ -18,8 +18,7 @@ import (
 	"github.com/onced/onced/internal/durable"
 )
 
-// The directory of a log has these files, and highWaterFile. That is a small file with the last
-// index and the library that keeps the log. It shows if the end of the log was lost (highwater.go).
+// The directory of a log has these files, and highWaterFile.
 const (
 	boltFile     = "log.db"    // the entries, if raft-boltdb keeps them
 	stableFile   = "stable.db" // raft's term and vote

@@ -29,7 +29,7 @@ var ErrCorrupt = errors.New("log is corrupt")
 // than 64 MiB, including its own headers.
 const MaxEntry = 60 << 20
 
-// Options are the settings of a Store. Each field that is zero gets its default.
+// Options are the settings of a Store. Each field that is zero gets its default, and each function may be nil.
 type Options struct {
 	// Bolt makes raft-boltdb keep the entries of a new log.
 	Bolt bool
@@ -41,15 +41,14 @@ type Options struct {
 	HangLimit time.Duration
 	// OnFatal is called, at most once, when the log has failed, and the node must stop: an entry
 	// is not what was stored, a write failed, or a write hangs. It must not wait for the store.
-	// It may be nil.
 	OnFatal func(error)
 	// Deferred lets StoreLogs return before a leader's entry is on disk. The caller must keep the
 	// rules in deferred.go.
 	Deferred bool
 	// NeededFrom returns the first entry that must stay when raft deletes old ones. A peer that is
-	// receiving a snapshot will need the entries after it. It may be nil.
+	// receiving a snapshot will need the entries after it.
 	NeededFrom func() (index uint64, needed bool)
-	// OnAppend is called after each successful append. It may be nil.
+	// OnAppend is called after each successful append.
 	OnAppend func(took time.Duration)
 }
 
@@ -152,9 +151,8 @@ func (s *Store) SetLastIncluded(f func() (index, term uint64)) { s.lastIncluded 
 // It ignores Options.NeededFrom: the entries up to index may be stale ones, which no peer must get.
 func (s *Store) Forget(index uint64) error { return s.deleteRange(0, index, false) }
 
-// GetLog implements raft.LogStore. It never returns an entry that does not
-// match its digest. It also checks entries that are still in memory, because
-// they are sent to other nodes.
+// GetLog implements raft.LogStore. It also checks the digest of entries that are still in memory,
+// because they are sent to other nodes.
 func (s *Store) GetLog(index uint64, log *raft.Log) error {
 	var found raft.Log
 	var err error

@@ -101,9 +101,7 @@ func (t *Transport) track(c *conn, why purpose) error {
 	return nil
 }
 
-// introduce sends the preface, and waits to be accepted. Connections for raft and commands stay open, so
-// their deadline is then cleared. The others keep it, as they end after one exchange: a hello asks a
-// peer who it is (hello.go), and an admission offers to add it to the cluster (join.go).
+// introduce sends the preface, and waits to be accepted. Only a long-lived connection then loses its deadline.
 func (t *Transport) introduce(ctx context.Context, c *conn, why purpose, want node) error {
 	deadline, _ := ctx.Deadline()
 	_ = c.SetDeadline(deadline)

@@ -33,10 +33,8 @@ type identity struct {
 	NodeID      string `json:"node_id"`
 	Incarnation tag    `json:"incarnation"` // random, so peers notice if the directory is replaced
 	// Seed is the SHA-256, in hex, of the backup that the directory began with, or "" (seed.go).
-	Seed string `json:"seed,omitempty"`
-	// roster adds Cluster (its id), Nodes, and their log Index. It is empty until the node belongs to a
-	// cluster: then formed is true.
-	roster
+	Seed   string `json:"seed,omitempty"`
+	roster        // empty until the node belongs to a cluster
 	// Joined is set if a running cluster admitted the node, and not if the node helped to form it.
 	Joined bool `json:"joined"`
 }

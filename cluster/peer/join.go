@@ -37,9 +37,8 @@ func (t *Transport) awaitAdmission(ctx context.Context) error {
 	}
 }
 
-// Admit tells the node that waits at addr that it now belongs to this cluster. nodes is the
-// node table. It must already contain the node, with the incarnation that identifies its data
-// directory. Admit can be repeated.
+// Admit tells the node that waits at addr that it now belongs to this cluster. nodes is the node table,
+// and must already contain the node. Admit can be repeated.
 func (t *Transport) Admit(ctx context.Context, addr string, clusterID []byte, nodes []*fsm.Node) error {
 	r, err := rosterOf(clusterID, t.localState().roster.Index, nodes)
 	if err != nil {

@@ -8,8 +8,7 @@ import (
 )
 
 // This file decides which connections a node accepts. The dialer is the node that connects, and the
-// acceptor the one that listens. The dialer begins with a preface (wire.go), which says who it is and
-// whom it expects. judge compares that with the acceptor's roster. A node must match by id and by incarnation.
+// acceptor the one that listens. The dialer must match the acceptor's roster by id and by incarnation.
 
 // Code says why a connection was refused.
 type Code byte
@@ -200,7 +199,6 @@ func judgeDialer(self local, dialer preface) verdict {
 	return refuse(CodeUnknownNode, "this cluster does not know %s: start it with --join %s, and add it with `onced node add %[1]s <its address>`"+SeeAddingANode, dialer.ID, self.addr)
 }
 
-// judgeHello decides whether this node responds to a hello, which asks who is at this address.
 func judgeHello(self local, dialer preface) verdict {
 	switch {
 	case self.roster.formed():

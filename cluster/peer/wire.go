@@ -21,10 +21,10 @@ import (
 //
 // What follows an accepted preface depends on its purpose:
 //
-//   - hello: the acceptor sends a message that says who it is, and closes the connection.
-//   - admit: the dialer sends the cluster's node table (roster) as a message, and gets a second
-//     response.
-//   - raft, commands: the connection belongs to raft, or carries commands.
+//   - hello: the acceptor sends a message that says who it is, and closes the connection (hello.go).
+//   - admit: the dialer sends the cluster's roster as a message, and gets a second response (join.go).
+//   - raft: the connection belongs to raft.
+//   - commands: it carries commands for the leader to propose, and package cluster's other requests.
 //
 // A message is length32 and JSON.
 const (

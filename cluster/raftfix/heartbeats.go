@@ -28,8 +28,7 @@ const (
 	maxStoring = 8 * time.Second
 )
 
-// offer waits until raft takes rpc, and responds to heartbeats meanwhile. rpc may be one of them. It
-// returns false if the filter closes first.
+// offer waits until raft takes rpc, and responds to heartbeats meanwhile. rpc may be one of them.
 func (f *filter) offer(rpc raft.RPC) bool {
 	select {
 	case f.passed <- rpc:

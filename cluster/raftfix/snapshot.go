@@ -18,7 +18,7 @@ const snapshotSilence = 8 * time.Second
 var errSilent = errors.New("the leader that sends the snapshot has fallen silent")
 
 // install forwards a leader's snapshot to raft, if raft needs it. It waits for raft's response, because later
-// messages are checked against the new state. It returns false if the filter (filter.go) must stop.
+// messages are checked against the new state.
 //
 // Raft's installSnapshot reads the snapshot on its main loop. If the leader has lost its power or
 // its network, raft would wait there for minutes, and this node would neither vote nor stand for

@@ -12,8 +12,7 @@ import (
 )
 
 // This file corrects raft's elections. Methods of Transport handle the requests that this node sends.
-// Methods of filter (filter.go) handle those that it receives, before raft gets them. They return false
-// if the filter must end, because it was closed or cannot write the term. False is not a refused vote.
+// Methods of filter handle those that it receives. Their false is not a refused vote: see filter.
 
 // maxPool is how many idle connections to a peer raft's own transport keeps.
 const maxPool = 3

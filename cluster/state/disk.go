@@ -8,12 +8,8 @@ import (
 	"github.com/onced/onced/fsm"
 )
 
-// Disk is where a State keeps its stores. A store is a directory with a whole copy of the node's
-// data: records, resources and what is known about the cluster. There can be several: the current
-// one, one that is being received from the leader, and copies that are being sent. A small file
-// names the current one, so that a received store replaces it in one step.
-//
-// On a real disk the stores are Pebble databases. Tests simulate disks that fail.
+// Disk is where a State keeps its stores: the live one, one that is being received from the leader, and
+// copies that are being sent. On a real disk they are Pebble databases. Tests simulate disks that fail.
 type Disk interface {
 	// MakeDir creates the directory of the stores, in a parent that exists. It is on
 	// disk when MakeDir returns.

@@ -35,8 +35,7 @@ func ForeignNames(dir string) []string {
 	return slices.DeleteFunc(names, ownName.MatchString)
 }
 
-// current is the content of the file CURRENT. It names the store in use. A store is a numbered
-// directory with a whole copy of the state.
+// current is the content of the file CURRENT.
 type current struct {
 	Store     uint64 `json:"store"`     // its number
 	Installed uint64 `json:"installed"` // the log index of the snapshot that it came from, or 0

@@ -3,8 +3,7 @@ package state
 import "github.com/onced/onced/fsm"
 
 // The methods in this file read the state. Each calls the method of fsm.Machine with the same name,
-// which documents it. They use the live store, the one in use now. If a snapshot of the leader replaces
-// that meanwhile, it stays open until they return.
+// which documents it.
 
 // Read returns what f reads from the live store, once its list of keys is loaded. An error of f
 // means that stored data cannot be read any more, so the node must stop.

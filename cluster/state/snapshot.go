@@ -18,7 +18,6 @@ import (
 // taking a snapshot only syncs it. The state is copied and sent only if a follower needs deleted
 // entries. The follower unpacks the copy beside its own state and checks it (sink). Then Restore
 // replaces its state with the copy.
-// Below, "live" is the store in use. acquire keeps it open until release (state.go).
 
 // currentID is the snapshot id that stands for this node's own state.
 const currentID = "current"

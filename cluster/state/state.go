@@ -23,12 +23,12 @@ import (
 
 var errClosed = errors.New("state is closed")
 
+// Options are the settings of a State. Each function may be nil.
 type Options struct {
 	// Disk keeps the stores. nil: Pebble databases in the file system.
 	Disk Disk
 	// OnChange is called with the keys whose records are no longer claimed, or are gone.
-	// OnChange, OnBlocked and OnApply may be nil. They are called by the goroutine that
-	// applies entries, which waits for them.
+	// It, OnBlocked and OnApply are called by the goroutine that applies entries, which waits for them.
 	OnChange func([]fsm.Key)
 	// OnBlocked is called with the keys that nobody may claim from now on, until
 	// their outcome is settled.
@@ -36,16 +36,16 @@ type Options struct {
 	// OnApply is called after each batch, with the time that it took.
 	OnApply func(took time.Duration)
 	// OnSnapshot is called after each snapshot of raft's own: how long it took, and how
-	// many bytes were written to disk meanwhile. It may be nil.
+	// many bytes were written to disk meanwhile.
 	OnSnapshot func(took time.Duration, wrote uint64)
 	// OnInstall is called when a snapshot, up to the log entry at index, has replaced the
-	// state. Any key may have changed. It may be nil.
+	// state. Any key may have changed.
 	OnInstall func(index uint64)
 	// OnNodes is called in place of OnApply while the store is marked as damaged. meta has only the cluster's
-	// id, nodes and time, as of its AppliedIndex. It may be nil.
+	// id, nodes and time, as of its AppliedIndex.
 	OnNodes func(meta *fsm.Meta)
 	// OnUnsendable is called when another node needs a snapshot, and the store is too damaged for that. It
-	// must not wait, and may be nil.
+	// must not wait.
 	OnUnsendable func()
 	// OnFatal is called, at most once, when the state can no longer be trusted or written
 	// to, and the node must stop. It must not wait for the state. nil: panic.
@@ -336,10 +336,9 @@ func (s *State) failed() error {
 	return nil
 }
 
-// Size returns how many bytes the state takes on disk.
+// Size, Reclaim, Flushed and Compactions call the live Store, which documents them.
 func (s *State) Size() int64 { return s.fromLive(func(live *store) int64 { return live.data.Size() }) }
 
-// Reclaim is Store.Reclaim for the store in use.
 func (s *State) Reclaim(ctx context.Context, target int64, minShare float64) error {
 	return s.fromLive(func(live *store) error {
 		if live.damaged {
@@ -349,12 +348,10 @@ func (s *State) Reclaim(ctx context.Context, target int64, minShare float64) err
 	})
 }
 
-// Flushed returns how many bytes the store has written from memory to disk since it was opened.
 func (s *State) Flushed() uint64 {
 	return s.fromLive(func(live *store) uint64 { return live.data.Flushed() })
 }
 
-// Compactions returns how many compactions of the store have ended since it was opened.
 func (s *State) Compactions() int64 {
 	return s.fromLive(func(live *store) int64 { return live.data.Compactions() })
 }
