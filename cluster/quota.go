@@ -7,7 +7,10 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/hashicorp/raft"
+
 	"github.com/onced/onced/cluster/logstore"
+	"github.com/onced/onced/cluster/raftfix"
 	"github.com/onced/onced/cluster/state"
 	"github.com/onced/onced/cluster/status"
 )
@@ -24,9 +27,7 @@ type quota struct {
 	storeBytes atomic.Int64
 	full       atomic.Bool // the store has reached Config.MaxStore
 
-	// Only reclaim changes these.
-	thoroughAt    time.Time    // when it last took all files with deleted keys
-	mostResources atomic.Int64 // the highest number of resources since it last ran after a mass delete
+	thoroughAt time.Time // when reclaim last took all files with deleted keys. Only reclaim uses it
 
 	// The end of the log when trimLog last trimmed it. Only trimLog uses these.
 	trimmedIndex uint64
@@ -48,35 +49,20 @@ func (q *quota) measure() {
 	}
 }
 
-// massDelete is how many deleted resources make reclaim run. Until then each list of resources may scan
-// over them, which takes some 30 ms.
-const massDelete = 100_000
-
-// reclaim frees the space of deleted keys: after a mass delete, and while the store is full, down to 90% of its limit.
-// It runs every second, and takes the files in which an eighth of the keys is deleted. Every ten minutes a full store
-// takes all files with deleted keys, because a few large responses may be most of the bytes.
+// reclaim frees the space of expired keys while the store is full, down to 90% of its limit. It runs every
+// second, and takes the files in which an eighth of the keys has expired. Every ten minutes it takes all files
+// with expired keys, because a few large responses may be most of the bytes.
 func (q *quota) reclaim() {
-	const minDeletedShare = 1.0 / 8
-	resources := q.state.Meta().Resources
-	if most := max(q.mostResources.Load(), resources); most-resources < massDelete {
-		q.mostResources.Store(most)
-	} else {
-		q.mostResources.Store(resources)
-		q.compact(0, minDeletedShare)
-	}
-	switch target := q.cfg.MaxStore / 10 * 9; {
-	case !q.full.Load():
+	if !q.full.Load() {
 		q.thoroughAt = time.Now()
-	case time.Since(q.thoroughAt) < 10*time.Minute:
-		q.compact(target, minDeletedShare)
-	default:
-		q.compact(target, 0)
-		q.thoroughAt = time.Now()
+		return
 	}
-}
-
-func (q *quota) compact(target int64, minShare float64) {
-	if err := q.state.Reclaim(q.context, target, minShare); err != nil && q.context.Err() == nil {
+	minShare := 1.0 / 8
+	if time.Since(q.thoroughAt) >= 10*time.Minute {
+		minShare = 0
+		defer func() { q.thoroughAt = time.Now() }()
+	}
+	if err := q.state.Reclaim(q.context, q.cfg.MaxStore/10*9, minShare); err != nil && q.context.Err() == nil {
 		q.log.Warn("the space of expired keys could not be freed", "error", err)
 	}
 }
@@ -98,9 +84,11 @@ func (q *quota) trimLog() {
 		return
 	}
 	last := q.raft.LastIndex()
-	keep := last - min(q.trimmedIndex, last)
+	keep := min(max(last-min(q.trimmedIndex, last), 1), q.cfg.TrailingLogs) // with 0, even needed entries would go (logstore.Options.NeededFrom)
 	q.trimmedIndex, q.trimmedBytes = last, appended
-	q.raft.trim(q.context, keep, q.cfg.TrailingLogs)
+	q.raft.reload(func(c *raft.ReloadableConfig) { c.TrailingLogs = keep })
+	defer q.raft.reload(func(c *raft.ReloadableConfig) { c.TrailingLogs = q.cfg.TrailingLogs })
+	_ = raftfix.Await(q.context, q.raft.Snapshot(), nil) // raft deletes entries after a snapshot, and logs a failure
 }
 
 // Headroom is how far a store may still grow by the copies that deletes make (fsm/delete.go). With a

@@ -161,31 +161,3 @@ func TestTheNodeWithTheLeastHeadroomLimitsCopiesAtAll(t *testing.T) {
 		}
 	})
 }
-
-func TestAStoreWithoutALimitCompactsItselfAfterAMassDelete(t *testing.T) {
-	t.Parallel()
-	virtual.Test(t, func(t *testing.T) {
-		c := startCluster(t, 1, nil)
-		const resources, size = 20, 100 << 10
-		for i := range resources {
-			create := createOf(fmt.Sprint("k", i), fmt.Sprint("r", i), fmt.Sprint(i))
-			body := make([]byte, size)
-			rand.Read(body)
-			create.Response = fsm.NewResponse(201, nil, body)
-			c.begin(0, create, 0, fsm.Code_CREATED)
-		}
-		c.restart(0) // the resources are in files now
-		c.awaitReady()
-		for i := range resources {
-			c.propose(0, &fsm.Command{Kind: fsm.Kind_DELETE_RESOURCE, Namespace: "default", Key: fmt.Sprint("k", i), ResourceId: fmt.Sprint("r", i), Erase: true}, fsm.Code_OK)
-		}
-		n := c.nodes[0]
-		time.Sleep(2 * time.Second)
-		synctest.Wait()
-		if got := n.state.Size(); got < resources*size {
-			t.Fatalf("after a few deletes, the store has only %d bytes", got)
-		}
-		n.quota.mostResources.Store(massDelete)
-		eventually.True(t, "the store to shrink", func() bool { return n.state.Size() < resources*size/2 })
-	})
-}

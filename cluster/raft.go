@@ -1,7 +1,6 @@
 package cluster
 
 import (
-	"context"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -45,14 +44,6 @@ func (c *consensus) reload(change func(*raft.ReloadableConfig)) {
 	config := c.ReloadableConfig()
 	change(&config)
 	_ = c.ReloadConfig(config)
-}
-
-// trim deletes all but the last keep entries of the log. usual is Config.TrailingLogs.
-func (c *consensus) trim(ctx context.Context, keep, usual uint64) {
-	keep = min(max(keep, 1), usual) // with 0, even needed entries would go (logstore.Options.NeededFrom)
-	c.reload(func(config *raft.ReloadableConfig) { config.TrailingLogs = keep })
-	defer c.reload(func(config *raft.ReloadableConfig) { config.TrailingLogs = usual })
-	_ = raftfix.Await(ctx, c.Snapshot(), nil) // raft deletes entries after a snapshot, and logs a failure
 }
 
 func (c *consensus) leads() bool { return c.State() == raft.Leader }
