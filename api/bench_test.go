@@ -1,7 +1,6 @@
 package api
 
 import (
-	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"strconv"
@@ -50,17 +49,4 @@ func BenchmarkReplayOfALargeCreate(b *testing.B) {
 
 func BenchmarkClaimInFlight(b *testing.B) {
 	benchmark(b, "/v1/keys/k/claim", `{"fingerprint":"f","attempt_id":"a"}`)
-}
-
-// largeOrder returns some 900 kB of small objects, whose members are not sorted.
-func largeOrder() string {
-	lines := make([]string, 9000)
-	for i := range lines {
-		lines[i] = fmt.Sprintf(`{"sku":"%08x","title":"Shelf for Zoë, \"tall\"","count":%d,"price":%d.50,"tags":["oak","matte"]}`, i*7919, i%9, i)
-	}
-	return `{"placed":"2027-01-08","lines":[` + strings.Join(lines, ",") + "]}"
-}
-
-func BenchmarkReplayOfALargeDocument(b *testing.B) {
-	benchmark(b, "/create", `{"idempotencyKey":"k","data":`+largeOrder()+"}")
 }

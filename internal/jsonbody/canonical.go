@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"encoding/json/jsontext"
 	"fmt"
-	"math"
 	"strconv"
 	"strings"
 )
@@ -36,12 +35,11 @@ func AppendCanonical(b []byte, v jsontext.Value, numbers Numbers) ([]byte, error
 		}
 		return appendExact(b, canonical), nil
 	}
-	c := canonicalizers.Get().(*canonicalizer)
-	defer canonicalizers.Put(c)
-	if c.run(v, math.MaxInt, nil) {
-		return append(b, c.out...), nil
+	order := jsontext.ReorderRawObjects(true)
+	if out, err := jsontext.AppendFormat(b, v, order); err == nil {
+		return out, nil
 	}
-	return jsontext.AppendFormat(b, v, jsontext.ReorderRawObjects(true), jsontext.AllowInvalidUTF8(true), jsontext.PreserveRawStrings(true))
+	return jsontext.AppendFormat(b, v, order, jsontext.AllowInvalidUTF8(true), jsontext.PreserveRawStrings(true))
 }
 
 // appendExact appends valid JSON with each number as exactNumber writes it.
