@@ -61,7 +61,7 @@ func TestTheTutorialAndTheHTTPAPICanBePasted(t *testing.T) {
 	// On a busy machine, a key of the load could expire between its two requests. So the short TTL ends before the load.
 	load := slices.IndexFunc(tutorial, func(b pasted) bool { return strings.Contains(b.commands, "scripts/cluster load") })
 	tutorial = slices.Insert(tutorial, load, pasted{commands: "scripts/cluster up --ttl 1m\n"})
-	last := len(tutorial) - 1 // it stops the cluster
+	last := len(tutorial) - 1                                                                   // it stops the cluster
 	resources := slices.DeleteFunc(pastedFrom(t, "../../../docs/resources.md"), storesAWebhook) // that has a test of its own
 	blocks := slices.Concat(tutorial[:last], []pasted{{commands: "scripts/cluster up >/dev/null\n"}},
 		resources, pastedFrom(t, "../../../docs/import.md"), tutorial[last:],
