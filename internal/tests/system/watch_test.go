@@ -8,7 +8,6 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"path/filepath"
 	"regexp"
 	"strconv"
 	"strings"
@@ -62,51 +61,22 @@ func (c *processes) metrics(i int) map[string]float64 {
 	return values
 }
 
-func TestTheMetricsAreThoseOfTheManual(t *testing.T) {
+// The reference's table comes from a registry that a test assembles (cmd/onced), which could lack a part of the binary.
+func TestANodeShowsNoMetricThatTheReferenceLacks(t *testing.T) {
 	t.Parallel()
-	manual, err := os.ReadFile("../../../docs/reference.md")
+	reference, err := os.ReadFile("../../../docs/reference.md")
 	if err != nil {
 		t.Fatal(err)
 	}
-	documented := map[string]bool{}
-	for _, m := range regexp.MustCompile("`(onced_[a-z_]+)").FindAllStringSubmatch(string(manual), -1) {
-		documented[m[1]] = true
-	}
 	c := startProcesses(t, 1)
 	c.mustCreate(0, "k", "1")
-	shown := map[string]bool{}
-	for _, m := range regexp.MustCompile(`# TYPE (onced_[a-z_]+) `).FindAllStringSubmatch(c.call(0, "GET", "/metrics", "").body, -1) {
-		shown[m[1]] = true
+	shown := regexp.MustCompile(`# TYPE (onced_[a-z_]+) `).FindAllStringSubmatch(c.call(0, "GET", "/metrics", "").body, -1)
+	if len(shown) == 0 {
+		t.Error("the node shows no metric")
 	}
-	shown["onced_gateways"], shown["onced_token_ends_seconds"] = true, true                                         // they need a gateway and a token, as in their own tests
-	shown["onced_unique_field"], shown["onced_unique_indexed"], shown["onced_unique_duplicates"] = true, true, true // and these a unique field
-	// Only gateways, and nodes with TLS, have these.
-	for _, dir := range []string{"gateway", "gateway/remote", "internal/cert"} {
-		var source []byte
-		files, _ := filepath.Glob("../../../" + dir + "/*.go")
-		for _, name := range files {
-			text, err := os.ReadFile(name)
-			if err != nil {
-				t.Fatal(err)
-			}
-			source = append(source, text...)
-		}
-		declared := regexp.MustCompile(`(?:Name: |: +(?:counter|latency)\()"(onced_[a-z_]+)"`).FindAllStringSubmatch(string(source), -1)
-		if len(declared) < 3 {
-			t.Errorf("%s declares only %d metrics", dir, len(declared))
-		}
-		for _, m := range declared {
-			shown[m[1]] = true
-		}
-	}
-	for name := range shown {
-		if !documented[name] {
-			t.Errorf("%s is not in docs/reference.md", name)
-		}
-	}
-	for name := range documented {
-		if !shown[name] {
-			t.Errorf("docs/reference.md names %s, which nothing shows", name)
+	for _, m := range shown {
+		if !regexp.MustCompile("\\| `" + m[1] + "[`{]").Match(reference) {
+			t.Errorf("%s is not in docs/reference.md: register it in allMetrics in cmd/onced, and generate the reference", m[1])
 		}
 	}
 }
