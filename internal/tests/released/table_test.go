@@ -1,10 +1,12 @@
 package released
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"testing"
 )
 
@@ -31,10 +33,20 @@ func TestTheTableAgreesWithTheChangelog(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	// A section is about one release, or about a range such as "0.6.0 to 0.18.0".
+	sections := regexp.MustCompile(`(?m)^## ([\d.]+)(?: to ([\d.]+))?.*\n+(Data format \d+ and feature level \d+)`)
+	position := func(version string) int {
+		return slices.IndexFunc(All, func(r Release) bool { return r.Version == version })
+	}
+	stated := map[string]string{}
+	for _, m := range sections.FindAllStringSubmatch(string(changelog), -1) {
+		for i := position(m[1]); i >= 0 && i <= position(cmp.Or(m[2], m[1])); i++ {
+			stated[All[i].Version] = m[3]
+		}
+	}
 	for _, r := range All {
-		section := fmt.Sprintf(`(?m)^## %s\b.*\n+Data format %d(,| and) feature level %d\b`, regexp.QuoteMeta(r.Version), r.Format, r.Level)
-		if !regexp.MustCompile(section).Match(changelog) {
-			t.Errorf(`CHANGELOG.md has no section for %s that begins with "Data format %d and feature level %d"`, r.Version, r.Format, r.Level)
+		if want := fmt.Sprintf("Data format %d and feature level %d", r.Format, r.Level); stated[r.Version] != want {
+			t.Errorf("CHANGELOG.md has no section for %s that begins with %q", r.Version, want)
 		}
 	}
 }
