@@ -3,19 +3,13 @@ package ctl
 import (
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
-	"io/fs"
 	"net/http"
 	"net/url"
-	"os"
-	"strings"
 
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/cmd/onced/internal/console"
-	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/cert"
 )
 
 // TokenCmd has the commands for tokens, with which callers prove their role and namespace.
@@ -123,52 +117,4 @@ func orElse(t status.Stamp, none string) string {
 		return none
 	}
 	return t.String()
-}
-
-// tokenVariable is the environment variable with the token. --token-file overrides it.
-const tokenVariable = "ONCED_TOKEN"
-
-// tokenFrom returns where the token comes from, for errors.
-func (c *Credentials) tokenFrom() string {
-	if c.TokenFile != "" {
-		return "--token-file " + c.TokenFile
-	}
-	return tokenVariable
-}
-
-// refusePipes stops a command before its first request, because its second would find the pipe empty.
-func (c *Credentials) refusePipes() error {
-	for _, path := range []string{c.TLS, c.TokenFile} {
-		if info, err := os.Stat(path); err == nil && info.Mode()&fs.ModeNamedPipe != 0 {
-			return fmt.Errorf("%s is a pipe, and each request reads this file: use a regular file, or ONCED_TOKEN for a token", path)
-		}
-	}
-	return nil
-}
-
-// Read returns what a command needs to call a node: the file of --tls or nil, and the token or "".
-func (c *Credentials) Read() (file *cert.File, token string, err error) {
-	if c.TLS != "" {
-		if file, err = cert.Read(c.TLS); err != nil {
-			return nil, "", err
-		}
-	}
-	text, from := os.Getenv(tokenVariable), c.tokenFrom()
-	if c.TokenFile != "" {
-		raw, err := cert.ReadFile(c.TokenFile)
-		if pathErr, ok := errors.AsType[*fs.PathError](err); ok {
-			return nil, "", fmt.Errorf("read %s: %w", from, pathErr.Err)
-		}
-		if err != nil {
-			return nil, "", fmt.Errorf("--token-file %w", err)
-		}
-		if text = string(raw); strings.TrimSpace(text) == "" {
-			return nil, "", fmt.Errorf("%s is empty", from)
-		}
-	}
-	text = strings.TrimSpace(text)
-	if text != "" && (!strings.HasPrefix(text, fsm.TokenPrefix) || strings.ContainsFunc(text, func(r rune) bool { return r <= ' ' || r > '~' })) {
-		return nil, "", fmt.Errorf("%s does not contain a token: tokens begin with onced_, and `onced token create` prints one", from)
-	}
-	return file, text, nil
 }
