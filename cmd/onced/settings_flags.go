@@ -76,7 +76,7 @@ type sharedFlags struct {
 }
 
 // AfterApply sets the defaults that depend on other flags: those of --preset, and the namespace if
-// caller-url is set. Kong, the library that parses the flags, calls it once all have their values.
+// caller-url is set. Kong calls it once all have their values.
 func (c *sharedFlags) AfterApply() error {
 	own := gateway.Route{Preset: c.Default.Preset, Same: c.Default.Same, Recorded: c.Default.Recorded, Unknown: c.Default.Unknown}
 	for _, supplied := range presetFlags(own, gateway.Defaults.Default) {

@@ -47,13 +47,10 @@ func (c *serveCmd) configErrors() configcheck.Errors {
 	m.Check("raft-addr", c.checkAddr("--raft-addr", c.RaftAddr))
 	m.Add(c.HTTPAddr == c.RaftAddr, "http-addr", "--http-addr and --raft-addr are both %s: the API and Raft need separate ports", c.HTTPAddr)
 	for _, name := range []string{"peers", "join"} { // as when a template leaves the value out
-		m.Add(c.has(name) && c.isAlone(), name, "--%s is empty, so a new node would form a separate single-node cluster, where retries run again: give it a value, or remove the setting for a single node", name)
+		m.Add(c.has(name) && len(c.Peers) == 0 && c.Join == "", name, "--%s is empty, so a new node would form a separate single-node cluster, where retries run again: give it a value, or remove the setting for a single node", name)
 	}
 	return append(m, c.gatewayErrors()...)
 }
-
-// isAlone reports whether the settings name no other node.
-func (c *serveCmd) isAlone() bool { return len(c.Peers) == 0 && c.Join == "" }
 
 // tlsErrors returns everything that is wrong with the TLS settings. It does not read the files,
 // as settings may be checked on another host.
@@ -105,7 +102,6 @@ func (c *sharedFlags) sharedErrors() (m configcheck.Errors) {
 		prefix := strings.TrimSuffix(flags[0], wrong.Names[0]) // "gateway-" or ""
 		m.Add(true, strings.Join(flags, " "), "--%s%w", prefix, wrong).Tolerated = wrong.Tolerated
 	}
-	// textErrors finds placeholders and invisible characters.
 	return slices.Concat(m, c.textErrors("--"), c.routeErrors()) // their messages begin with the argument
 }
 

@@ -26,7 +26,7 @@ import (
 )
 
 // This file parses the values of flags (durations, sizes, paths, lists), and prints them as YAML.
-// The library kong reads the command line, and calls a kong.Mapper to parse each value.
+// Kong calls a kong.Mapper to parse each value.
 
 // The types that a flag names in its struct tag, such as type:"size".
 const (

@@ -19,8 +19,7 @@ import (
 	"github.com/onced/onced/internal/limits"
 )
 
-// This file has `onced key list --blocked` and `onced key resolve-many`. A key is blocked if the
-// outcome of its request is unknown. No retry runs until somebody settles it.
+// This file has `onced key list --blocked` and `onced key resolve-many`.
 
 // blockedPage is a response of GET /v1/keys?state=blocked.
 type blockedPage struct {

@@ -11,8 +11,7 @@ import (
 	"github.com/onced/onced/internal/cert"
 )
 
-// CertCmd has the commands for the cluster file: the certificate authority of a cluster, with its
-// key.
+// CertCmd has the commands for the cluster file (package cert).
 type CertCmd struct {
 	Init   certInitCmd   `cmd:"" help:"Create the cluster file, which holds a new cluster's CA and its private key. Every node and every operator needs a copy."`
 	CA     certCACmd     `cmd:"" name:"ca" help:"Print the public CA certificates that clients and gateways need to verify the nodes."`
@@ -29,7 +28,6 @@ type certInitCmd struct {
 	File string `arg:"" type:"path" nonempty:"" help:"Path of the cluster file to create."`
 }
 
-// Run creates the file. It fails if the file exists.
 func (c *certInitCmd) Run(s *console.Session) error {
 	f, err := cert.New(time.Now())
 	if err != nil {
@@ -44,7 +42,6 @@ func (c *certInitCmd) Run(s *console.Session) error {
 
 type certCACmd struct{ clusterFile }
 
-// Run prints the certificates as PEM, without their keys.
 func (c *certCACmd) Run(s *console.Session) error {
 	f, err := cert.Read(c.File)
 	if err != nil {

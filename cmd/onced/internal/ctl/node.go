@@ -42,9 +42,7 @@ func (c *nodeAddCmd) Run(s *console.Session) error {
 // isNew reports whether the new node itself responds at addr. It cannot add itself to a cluster that
 // it does not know.
 func (c *nodeAddCmd) isNew(s *console.Session, addr string) bool {
-	one := c.target
-	one.Addr = []string{addr}
-	_, status, err := one.status(s.Ctx)
+	_, status, err := c.at(addr, c.Timeout).status(s.Ctx)
 	return err == nil && status.Node == c.ID
 }
 

@@ -18,8 +18,7 @@ import (
 	"github.com/onced/onced/internal/protocol"
 )
 
-// SettleCmd has the commands for developers of a service. If a request gets no response, its outcome
-// is unknown, and the gateway can ask the service what became of it (setting settle).
+// SettleCmd has the commands for developers of a service that responds to outcome checks (setting settle).
 type SettleCmd struct {
 	Check settleCheckCmd `cmd:"" help:"Test a service's outcome check endpoint against the protocol. Use a test instance: the command sends up to six real requests that the service executes."`
 }

@@ -15,8 +15,6 @@ import (
 	"github.com/onced/onced/cmd/onced/internal/console"
 )
 
-// This file prints the standard output of onced status.
-
 // clientAddr returns the address for clients. If the node listens on all addresses, the host is the
 // one that its peers use.
 func clientAddr(n status.Node) string {

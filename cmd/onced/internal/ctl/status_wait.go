@@ -23,10 +23,9 @@ const pollEvery = 100 * time.Millisecond
 func (c *StatusCmd) awaitReady(ctx context.Context) error {
 	var firstCluster string
 	for _, addr := range c.Addr {
-		one := target{reach: reach{[]string{addr}, ProbeTimeout}, Credentials: c.Credentials, Insecure: c.Insecure}
 		last := errors.New("no response")
 		for {
-			err := one.call(ctx, http.MethodGet, "/readyz", nil, nil, nil)
+			err := c.at(addr, ProbeTimeout).call(ctx, http.MethodGet, "/readyz", nil, nil, nil)
 			if err == nil {
 				break
 			}
@@ -43,8 +42,7 @@ func (c *StatusCmd) awaitReady(ctx context.Context) error {
 				return c.notReady(addr, last)
 			}
 		}
-		one.Timeout = c.Timeout
-		_, report, err := one.status(ctx)
+		_, report, err := c.at(addr, c.Timeout).status(ctx)
 		if err != nil {
 			return err
 		}
@@ -82,8 +80,7 @@ func (t *target) checkOneCluster(ctx context.Context, timeout time.Duration) err
 	var asking sync.WaitGroup
 	for i, addr := range t.Addr {
 		asking.Go(func() {
-			one := target{reach: reach{[]string{addr}, timeout}, Credentials: t.Credentials, Insecure: t.Insecure}
-			_, report, _ := one.status(ctx)
+			_, report, _ := t.at(addr, timeout).status(ctx)
 			ids[i] = report.ClusterID
 		})
 	}

@@ -2,7 +2,6 @@ package ctl
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -30,21 +29,12 @@ func (t *oneToken) path() string { return "/v1/tokens/" + url.PathEscape(t.Name)
 // changeToken sends a request that changes a token, and decodes the response into out, unless that is nil.
 // If the change ends a secret, it warns of nodes that may still accept that secret.
 func (t *target) changeToken(s *console.Session, method, path string, body, out any) error {
-	ctx, cancel := context.WithTimeout(s.Ctx, t.Timeout)
-	defer cancel()
-	res, err := t.send(ctx, method, path, nil, body)
-	if err != nil {
-		return err
-	}
-	defer res.Body.Close()
-	if missed := res.Header.Get(api.MissedNodesHeader); missed != "" && res.StatusCode != http.StatusCreated {
+	err := t.call(s.Ctx, method, path, nil, body, out)
+	if res := t.last; res != nil && res.StatusCode != http.StatusCreated && res.Header.Get(api.MissedNodesHeader) != "" {
 		fmt.Fprintf(s.Stderr, "Warning: the change is committed, but not confirmed by %s. Until such a node has caught up, it may accept the old secret, "+
-			"except for operator actions: start, reconnect or stop it.\n", missed)
+			"except for operator actions: start, reconnect or stop it.\n", res.Header.Get(api.MissedNodesHeader))
 	}
-	if out == nil {
-		return nil
-	}
-	return decodeResponse(res, out)
+	return err
 }
 
 // printSecret sends a request that creates a secret. It prints only the secret, so that a script

@@ -110,10 +110,10 @@ func (c *uniqueAddCmd) Run(s *console.Session) error {
 	if err := c.ask(s, http.MethodPost, "/v1/unique", nil, map[string]any{"field": c.Field, "force": c.Force}, &field); err != nil {
 		return err
 	}
-	if field.State != status.UniqueComplete && c.NoWait {
-		return s.Printf("The unique field %q is being built: `onced status` shows its progress.\n", c.Field)
-	}
 	if field.State != status.UniqueComplete {
+		if c.NoWait {
+			return s.Printf("The unique field %q is being built: `onced status` shows its progress.\n", c.Field)
+		}
 		err := c.watch(s, func(now status.UniqueField, report status.Cluster) (bool, error) {
 			field = now
 			return c.isComplete(s, now, report)

@@ -22,8 +22,6 @@ type copies struct {
 
 const sampleEvery = 500
 
-func newCopies() *copies { return &copies{lowest: map[string]string{}, sampled: map[string]bool{}} }
-
 func (c *copies) add(namespace, id string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
