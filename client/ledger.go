@@ -32,7 +32,7 @@ type Ledger struct {
 	// Logger gets the errors that clients see as 408. Default: slog.Default().
 	Logger *slog.Logger
 
-	state ledgerState
+	kinds sync.Map // of work, by name: *ledgerKind
 }
 
 // Work is a kind of work, such as a charge or a refund. In is what a request asks for. It is stored
@@ -71,7 +71,7 @@ type firstCharge struct{}
 // repeats one that responded with 408. The name is stored with each row, so keep it. AddWork panics if
 // the name is taken, or the work is not valid.
 func AddWork[In, Result any](l *Ledger, name string, work Work[In, Result]) func(http.ResponseWriter, *http.Request, In) {
-	return addWork(&l.state, l.newCall, name, TxWork[*sql.Tx, In, Result](work))
+	return addWork(&l.kinds, l.newCall, name, TxWork[*sql.Tx, In, Result](work))
 }
 
 // Outcome responds to the gateway's outcome check, for all kinds of work. If the work was begun, and
@@ -79,7 +79,7 @@ func AddWork[In, Result any](l *Ledger, name string, work Work[In, Result]) func
 func (l *Ledger) Outcome(w http.ResponseWriter, r *http.Request) { l.newCall(r).serveOutcome(w) }
 
 func (l *Ledger) newCall(r *http.Request) *ledgerCall[*sql.Tx] {
-	return newLedgerCall(&l.state, sqlAdapter{l.DB}, l.Logger, r)
+	return newLedgerCall(&l.kinds, sqlAdapter{l.DB}, l.Logger, r)
 }
 
 // TxLedger is a [Ledger] that books in the transactions of another library: Tx is *gorm.DB or pgx.Tx,
@@ -90,7 +90,7 @@ type TxLedger[Tx any] struct {
 	// Logger gets the errors that clients see as 408. Default: slog.Default().
 	Logger *slog.Logger
 
-	state ledgerState
+	kinds sync.Map // of work, by name: *ledgerKind
 }
 
 // TxWork is the [Work] of a [TxLedger]. It differs only in the type of Book's transaction.
@@ -102,14 +102,14 @@ type TxWork[Tx, In, Result any] struct {
 
 // AddTxWork is [AddWork] for a [TxLedger].
 func AddTxWork[Tx, In, Result any](l *TxLedger[Tx], name string, work TxWork[Tx, In, Result]) func(http.ResponseWriter, *http.Request, In) {
-	return addWork(&l.state, l.newCall, name, work)
+	return addWork(&l.kinds, l.newCall, name, work)
 }
 
 // Outcome is [Ledger.Outcome] for a TxLedger.
 func (l *TxLedger[Tx]) Outcome(w http.ResponseWriter, r *http.Request) { l.newCall(r).serveOutcome(w) }
 
 func (l *TxLedger[Tx]) newCall(r *http.Request) *ledgerCall[Tx] {
-	return newLedgerCall(&l.state, l.Adapter, l.Logger, r)
+	return newLedgerCall(&l.kinds, l.Adapter, l.Logger, r)
 }
 
 // LedgerAdapter gives a [TxLedger] the transactions of a database library. It is used concurrently.
@@ -158,12 +158,12 @@ func (sqlAdapter) SQLState(err error) string {
 	return ""
 }
 
-func addWork[Tx, In, Result any](state *ledgerState, newCall func(*http.Request) *ledgerCall[Tx], name string, work TxWork[Tx, In, Result]) func(http.ResponseWriter, *http.Request, In) {
+func addWork[Tx, In, Result any](kinds *sync.Map, newCall func(*http.Request) *ledgerCall[Tx], name string, work TxWork[Tx, In, Result]) func(http.ResponseWriter, *http.Request, In) {
 	if work.Book == nil || work.RepeatFor < 0 || work.RepeatFor > 0 && work.Charge == nil {
 		panic(fmt.Sprintf("onced: work %q needs Book. If RepeatFor is set, it must be positive, and Charge is required too", name))
 	}
 	kind := kindOf(name, work)
-	if _, taken := state.kinds.LoadOrStore(name, kind); taken {
+	if _, taken := kinds.LoadOrStore(name, kind); taken {
 		panic(fmt.Sprintf("onced: the ledger has work named %q already", name))
 	}
 	var warnOnce sync.Once

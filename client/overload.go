@@ -242,7 +242,6 @@ func (c *Client) admitWaiter(ctx context.Context, q *request) {
 	}
 }
 
-// freeSlot frees the slot of q, if it has one.
 func (q *request) freeSlot() {
 	if q.free != nil {
 		q.free()
