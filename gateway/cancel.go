@@ -126,8 +126,7 @@ func (c *cancellation) Claim(ctx context.Context, wait time.Duration) (*protocol
 	return respond.Retention(o), nil
 }
 
-// UnknownAttempt implements holder.Keys. It returns how to ask the service what became of an earlier
-// attempt, and whether that is possible.
+// UnknownAttempt implements holder.Keys.
 //
 // After a restore from a backup, a key without a record may have run all the same. Then:
 //

@@ -58,9 +58,10 @@ func (r *run) inquire(f protocol.Facts, res *http.Response) (protocol.Verdict, *
 				f.Check = protocol.CheckNoneUnmarked
 			}
 		case protocol.NeedLogin:
-			if f.Login = protocol.NotToLogin; r.redirectsToLogin(r.exchange, res) {
+			if f.Login = protocol.NotToLogin; r.callers.RedirectsToLogin(&r.exchange.caller, res) {
 				f.Login = protocol.ToLogin
 			}
+			r.exchange.w.cookies = r.exchange.caller.SetCookies // that identity request may have set more
 		default:
 			// A handler without a ledger responds to every purchase by form with a redirect.
 			if verdict.Records() && f.Status/100 == 3 && f.Check == protocol.CheckNone && !(f.DeclaresLedger && rt.ledger.sawMark.Load()) {

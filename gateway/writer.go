@@ -32,7 +32,7 @@ type responseWriter struct {
 	upload *upstream.Upload
 	// pages says which web pages may read the gateway's own responses (CORS).
 	pages protocol.Pages
-	// protocol decides how errors look. It is "" if they are problems (RFC 9457).
+	// protocol decides how errors look.
 	protocol agentProtocol
 	// echoed are headers of the request that every response repeats.
 	echoed http.Header

@@ -70,9 +70,7 @@ func (t *check) send(ctx context.Context, method string, at *url.URL, what Reque
 	return &serviceResponse{res.StatusCode, res.Header, response, outcome, marked, time.Now(), time.Since(sent)}, nil
 }
 
-// ask asks the service what became of the attempt with this fence. The service responds with the
-// header Onced-Outcome: none if nothing was done, the status of its response if it was, or pending
-// if it does not know yet.
+// ask asks the service what became of the attempt with this fence.
 func (t *check) ask(ctx context.Context, fence int) (*serviceResponse, error) {
 	a, err := t.send(ctx, http.MethodPost, t.OutcomeURL, Request{Header: t.OutcomeHeader}, fence)
 	if err != nil {

@@ -91,7 +91,6 @@ func (k *Keeper) reportDistrust(c *Conn, err error) {
 	}
 }
 
-// Read reads through TLS, if the connection uses it.
 func (c *Conn) Read(b []byte) (int, error) {
 	if secure := c.secure.Load(); secure != nil {
 		return secure.Read(b)
@@ -99,7 +98,6 @@ func (c *Conn) Read(b []byte) (int, error) {
 	return c.peekable.Read(b)
 }
 
-// Write writes through TLS, if the connection uses it.
 func (c *Conn) Write(b []byte) (int, error) {
 	if secure := c.secure.Load(); secure != nil {
 		return secure.Write(b)

@@ -15,8 +15,7 @@ import (
 	"github.com/onced/onced/internal/input"
 )
 
-// This file reads and writes the cluster file: the certificate authority of a cluster, with its key.
-// Errors say which command fixes them.
+// This file reads and writes the cluster file. Errors say which command fixes them.
 
 // Read reads the cluster file at path.
 func Read(path string) (*File, error) {

@@ -27,8 +27,7 @@ const (
 )
 
 // issuer makes the certificates of one node: one for connections with peers, and one for each host
-// name by which clients reach the node. They are signed with the key of the certificate authority
-// in the cluster file, which every node has. A new issuer replaces this one after a day.
+// name by which clients reach the node. A new issuer replaces this one after a day.
 type issuer struct {
 	file      *File
 	digest    string            // of file: the certificate for peers names it (nodeName)

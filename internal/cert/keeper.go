@@ -22,9 +22,8 @@ import (
 
 // Config has the TLS settings of a node, or of a gateway next to a service.
 type Config struct {
-	// File is the path of the cluster file: the cluster's certificate authority with its key, the
-	// same on every node. If it is empty, only the port on which a gateway serves its clients uses
-	// TLS, with Cert.
+	// File is the path of the cluster file. If it is empty, only the port on which a gateway serves its
+	// clients uses TLS, with Cert.
 	File string
 	// Cert and Key are the paths of the certificate that clients are shown, and of its key, in PEM.
 	// If they are empty, the node makes its own from the cluster file.

@@ -39,9 +39,8 @@ func (f *File) signed(c *x509.Certificate) bool {
 	return slices.ContainsFunc(f.authorities, func(a authority) bool { return c.CheckSignatureFrom(a.cert) == nil })
 }
 
-// The certificate that a node shows to its peers names the node and the digest of its cluster file
-// (the certificate authority of its cluster), for example onced:node:n1:0123456789ab. If two nodes
-// have different files, the error names both.
+// The certificate that a node shows to its peers names the node and the digest of its cluster file,
+// for example onced:node:n1:0123456789ab. If two nodes have different files, the error names both.
 const nodeScheme, nodePrefix = "onced", "node:"
 
 func nodeName(id, digest string) *url.URL {
