@@ -112,14 +112,12 @@ func (ch *chooser) order(avoid string, now time.Time) []*node {
 	return slices.Concat(inTurn[begin:], inTurn[:begin], then, last)
 }
 
-// avoids reports whether n is in its back-off.
 func (ch *chooser) avoids(n *node, now time.Time) bool {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()
 	return n.avoided(now)
 }
 
-// noteOverload notes that n has refused a call until some time.
 func (ch *chooser) noteOverload(n *node, until time.Time) {
 	ch.mu.Lock()
 	defer ch.mu.Unlock()

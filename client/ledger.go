@@ -131,7 +131,6 @@ type LedgerRow interface {
 	Scan(dest ...any) error
 }
 
-// sqlAdapter is the adapter for database/sql.
 type sqlAdapter struct{ db *sql.DB }
 
 func (a sqlAdapter) Transaction(ctx context.Context, run func(*sql.Tx) error) error {

@@ -38,7 +38,6 @@ func newRoutes(router *identity.Router) (all []*route) {
 	return all
 }
 
-// routeOf returns the route for r, or nil if r is nil.
 func (g *Gateway) routeOf(r *identity.Route) *route {
 	if r == nil {
 		return nil

@@ -139,7 +139,6 @@ func (f fileCheck) print(s *console.Session, c *sharedFlags, errs configcheck.Er
 // readFiles reads the files that a node reads at its start, apart from its data.
 func (c *serveCmd) readFiles() error { return c.readSharedFiles(c.TLS, c.NodeID) }
 
-// readFiles reads the files that a gateway reads at its start.
 func (c *gatewayCmd) readFiles() error {
 	if _, _, err := c.readCredentials(); err != nil {
 		return err

@@ -17,7 +17,6 @@ func variableOf(flag string) string {
 	return "ONCED_" + strings.ToUpper(strings.ReplaceAll(flag, "-", "_"))
 }
 
-// variables returns the environment variables ONCED_…, by their names.
 func (c *sources) variables() map[string]string {
 	if c.environ == nil {
 		c.environ = os.Environ

@@ -49,7 +49,6 @@ const (
 	maxCallerBody    = 64 << 10
 )
 
-// Config has what identity requests need.
 type Config struct {
 	Context  context.Context // ends them
 	Service  *upstream.Service

@@ -69,7 +69,6 @@ func (list Sources) Index(kind string) int {
 	return slices.IndexFunc(list, func(s Source) bool { return s.Kind == kind })
 }
 
-// IsAuthorization reports whether the source is the header Authorization.
 func (s Source) IsAuthorization() bool {
 	return s.Kind == "authorization" || s.Kind == "header" && strings.EqualFold(s.Name, "Authorization")
 }
@@ -100,7 +99,6 @@ func (s Settings) Sources() Sources {
 	return list
 }
 
-// Has reports whether the list has a source of this kind.
 func (list Sources) Has(kind string) bool { return list.Index(kind) >= 0 }
 
 // Stable reports whether a request keeps its namespace, and so its operation, when its token is renewed.

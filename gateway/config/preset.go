@@ -52,10 +52,8 @@ func StatusClass(class int) []int {
 
 func isProtocol(name string) bool { return name == ACP || name == UCP }
 
-// HasPreset reports whether the settings name a preset.
 func (s Settings) HasPreset() bool { return s.Preset != "" && s.Preset != presetOff }
 
-// IsPayment reports whether the preset is payment.
 func (s Settings) IsPayment() bool { return s.Preset == PresetPayment }
 
 // FromPreset returns the values that the route's own preset supplies, also those that the route

@@ -22,7 +22,6 @@ import (
 // lately is how long claims avoid a node after its last refusal.
 const lately = 10 * time.Second
 
-// noteOverload records that n has refused the claim of s.
 func (s *search) noteOverload(n *node, r *refusal) {
 	n.overloadedAt.Store(new(time.Now()))
 	s.overloaded = protocol.Overloaded.With("the cluster is overloaded, and refuses new keys: wait for as long as Retry-After says, and send the same request again, with the same key")

@@ -35,7 +35,6 @@ type Config struct {
 	Wait        time.Duration // for outcome checks to finish a request that failed or was interrupted
 }
 
-// Request is a request to try the service with.
 type Request struct {
 	Header http.Header
 	Body   []byte

@@ -77,7 +77,6 @@ func (us *Service) prepareHeader(h http.Header, in *http.Request) {
 	}
 }
 
-// SchemeOf returns the scheme by which a request has arrived.
 func SchemeOf(in *http.Request) string {
 	if in.TLS != nil && in.TLS.HandshakeComplete { // a port may accept both HTTP and HTTPS
 		return "https"

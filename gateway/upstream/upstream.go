@@ -36,7 +36,6 @@ type Config struct {
 	Dial func(ctx context.Context, network, addr string) (net.Conn, error)
 }
 
-// NewPool returns a connection pool with these settings.
 func (c Config) NewPool() *httppool.Pool {
 	p := httppool.New(c.IdleTimeout)
 	if c.Dial != nil {
@@ -45,7 +44,6 @@ func (c Config) NewPool() *httppool.Pool {
 	return p
 }
 
-// Service is the service behind the gateway.
 type Service struct {
 	Config
 	Instances []*Instance

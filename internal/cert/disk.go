@@ -17,7 +17,6 @@ import (
 
 // This file reads and writes the cluster file. Errors say which command fixes them.
 
-// Read reads the cluster file at path.
 func Read(path string) (*File, error) {
 	data, err := readClusterFile(path)
 	if err != nil {
@@ -135,7 +134,6 @@ func thisUser() string {
 	return id + ":"
 }
 
-// keepOwner gives a file the owner and the mode of the file that it will replace.
 func keepOwner(path string, old fs.FileInfo) error {
 	if s, ok := old.Sys().(*syscall.Stat_t); ok {
 		if err := os.Chown(path, int(s.Uid), int(s.Gid)); err != nil {

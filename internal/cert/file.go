@@ -136,7 +136,6 @@ func (f *File) Digest() string {
 	return hex.EncodeToString(h.Sum(nil)[:6])
 }
 
-// Fingerprints returns a short hash of each authority's certificate.
 func (f *File) Fingerprints() (all []string) {
 	for _, a := range f.authorities {
 		all = append(all, a.fingerprint())

@@ -111,7 +111,6 @@ func (i *issuer) forClient(name string, local net.Addr, known []net.IP) (*tls.Ce
 	return c, nil
 }
 
-// isHostName reports whether name can be that of a host, and is no IP address.
 func isHostName(name string) bool {
 	const allowed = "abcdefghijklmnopqrstuvwxyz0123456789-_."
 	emptyLabel := name == "" || name[0] == '.' || strings.Contains(name, "..")

@@ -20,7 +20,6 @@ type Session struct {
 	RawStdout      io.Writer // for backups
 }
 
-// Printf prints to Stdout.
 func (s *Session) Printf(format string, args ...any) error {
 	_, err := fmt.Fprintf(s.Stdout, format, args...)
 	return err

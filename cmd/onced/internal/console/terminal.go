@@ -29,7 +29,6 @@ func (w TextWriter) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// IsTerminal reports whether a reader or writer is a terminal.
 func IsTerminal(stream any) bool {
 	f, isFile := stream.(*os.File)
 	return isFile && isatty.IsTerminal(f.Fd())

@@ -19,7 +19,6 @@ type CertCmd struct {
 	Rotate certRotateCmd `cmd:"" help:"Rotate the CA without downtime. Run this command three times, and distribute the cluster file after each step."`
 }
 
-// clusterFile is the argument of commands that read the cluster file.
 type clusterFile struct {
 	File string `arg:"" type:"path" nonempty:"" env:"ONCED_TLS" help:"Path of the cluster file (${env})."`
 }

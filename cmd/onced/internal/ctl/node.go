@@ -12,7 +12,6 @@ import (
 	"github.com/onced/onced/internal/holder"
 )
 
-// NodeCmd has the commands that change the nodes and the leader.
 type NodeCmd struct {
 	List      StatusCmd        `cmd:"" help:"Show the cluster's nodes. This is an alias of onced status."`
 	Add       nodeAddCmd       `cmd:"" help:"Add a node to the cluster. The node must already be running with --join or --await-bootstrap."`

@@ -25,7 +25,6 @@ type UniqueCmd struct {
 	Duplicates uniqueDuplicatesCmd `cmd:"" help:"List the resources that already shared a value when the field became unique, one JSON object on each line."`
 }
 
-// oneField has the flags and the argument that these commands share.
 type oneField struct {
 	target
 	Field string `arg:"" nonempty:"" help:"Path of the field inside a resource's data, such as email, tickets.seat or emails.*."`
@@ -72,7 +71,6 @@ func (c *oneField) watch(s *console.Session, done func(status.UniqueField, statu
 	}
 }
 
-// awaitRemoval waits while the field is being removed.
 func (c *oneField) awaitRemoval(s *console.Session) error {
 	return c.watch(s, func(field status.UniqueField, _ status.Cluster) (bool, error) {
 		return field.State != status.UniqueRemoving, nil
@@ -86,7 +84,6 @@ func fieldIn(s status.Cluster, name string) status.UniqueField {
 	return status.UniqueField{Field: name}
 }
 
-// fieldProgress describes the state of a field in a few words.
 func fieldProgress(f status.UniqueField, s status.Cluster) string {
 	if f.State == status.UniqueBuilding || f.State == status.UniqueChecking {
 		return fmt.Sprintf("%s, %d of %d resources", f.State, min(f.Indexed, s.Records.Resources), s.Records.Resources)
