@@ -122,8 +122,7 @@ func (s *server) findKey(x *exchange, key string, limit int) error {
 	return s.sendKeys(x, found, more, true) // true: of all namespaces
 }
 
-// listBlocked serves GET /v1/keys?state=blocked: the keys that nobody may claim until their unknown
-// outcome is settled.
+// listBlocked serves GET /v1/keys?state=blocked.
 //
 // The cluster has one list of them, ordered by namespace and key. For one namespace and prefix,
 // listBlocked begins just before the first match, and cuts the page off after the last.

@@ -89,7 +89,6 @@ func (x *exchange) otherService() error {
 	return protocol.Forbidden.With(fmt.Sprintf("the token is only for gateways with --service %s", x.caller.Service))
 }
 
-// createToken serves POST /v1/tokens. f keeps errors in the body's fields, for f.end to report.
 func (s *server) createToken(x *exchange) error {
 	f := s.readFields(x)
 	name, role := f.text("name", ""), f.text("role", "client")
@@ -129,7 +128,6 @@ func (s *server) createToken(x *exchange) error {
 	return s.issueSecret(x, http.StatusCreated, c)
 }
 
-// rotateToken serves POST /v1/tokens/{name}/rotate.
 func (s *server) rotateToken(x *exchange) error {
 	f := s.readFields(x)
 	c := &fsm.Command{Kind: fsm.Kind_ROTATE_TOKEN, Ttl: f.duration("overlap", 0, 720*time.Hour, 24*time.Hour)}
@@ -144,7 +142,6 @@ func (s *server) rotateToken(x *exchange) error {
 	return s.issueSecret(x, http.StatusOK, c)
 }
 
-// revokeToken serves DELETE /v1/tokens/{name}.
 func (s *server) revokeToken(x *exchange) error {
 	token, err := s.tokenNamed(x.target)
 	if err != nil {

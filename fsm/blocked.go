@@ -56,8 +56,8 @@ func (t *transaction) listBlocked(recordKey []byte, blocked bool) error {
 	return nil
 }
 
-// maxOverdue limits the search of Blocked for expired leases. It counts entries of the due index, which
-// lists what expires when (expire.go). More are due only while the EXPIRE commands are far behind.
+// maxOverdue limits the search of Blocked for expired leases. It counts entries of the due index.
+// More are due only while the EXPIRE commands are far behind.
 const maxOverdue = 1000
 
 // Blocked returns up to limit blocked keys, ordered by namespace and key. after is the last key of

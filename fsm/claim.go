@@ -7,10 +7,9 @@ import (
 
 // claim decides who may run under a key. s has the key's record, or none. Clients rely on the order
 // of the cases: for example, a key that is reused for another request gives KEY_REUSED, also while
-// the first request is in flight.
+// the first request is in flight. copies.go explains what a copy is.
 //
-// A copy is the same command, sent again by its node (copies.go).
-// Two checks can still refuse a new grant: grantUnlessOtherToken if the request may have run under
+// copies.go explains copies. // Two checks can still refuse a new grant: grantUnlessOtherToken if the request may have run under
 // another access token (subject.go), and grantUnlessDuplicate if it repeats a purchase (same.go).
 func (t *transaction) claim(s slot, c *Command) (*Outcome, error) {
 	rec, now := s.rec, t.meta.Time

@@ -54,8 +54,6 @@ func (x *Record) AsOf(now int64) *Record {
 // The due index (tableDue) lists leases, records and remembered commands (copies.go) by the time at
 // which they expire. An entry is "due" once that time has come. The leader asks Machine.Due whether
 // one is, and then puts an EXPIRE command into the log, which every node applies with expire.
-//
-// Scanning over deleted entries is slow. So scans start at dueFrom, before which all are deleted.
 
 // expire handles up to c.Limit due entries, the earliest first: claims become unknown, and all else
 // is removed. It may run late, because claims and reads check the expiry time themselves. After an

@@ -12,7 +12,7 @@ import (
 
 // The state has a table of the cluster's nodes (Meta.Nodes). BIND fills it, and ADMIT and DISMISS
 // change it. A backup is restored as a new cluster: Reseat empties the table, and the next BIND
-// raises the fence, the number that each granted claim gets (skipFences).
+// raises the fence (skipFences).
 
 // bind names the cluster and its first nodes. That happens once: a copy of the command changes
 // nothing, and any other is refused.

@@ -7,8 +7,7 @@ import (
 	"github.com/onced/onced/fsm/store"
 )
 
-// A Record holds the stored state of a key: CLAIMED, COMPLETED or UNKNOWN. This file reads and
-// saves records, and has their changes of state.
+// This file reads and saves records, and has their changes of state.
 
 // slot is the record of one key in a transaction. A command reads a slot, changes its rec, and
 // calls save. save compares was with rec, and updates the counters of Meta and the indexes.

@@ -6,8 +6,7 @@ import (
 )
 
 // A request is withheld if onced responds to it without running it: its key was cancelled, or it is a
-// duplicate of one under another key, such as the same order from a second tab (a "purchase" in
-// same.go). Its record is completed, and the response is a 409 of onced's own.
+// duplicate of one under another key (same.go). Its record is completed, with a 409 of onced's own.
 
 // cancel records a 409 for a key, so that its request cannot run until the ttl ends. It does so only if
 // the request has not begun. Even a request without a record may have: under an earlier access token of

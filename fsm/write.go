@@ -3,7 +3,7 @@ package fsm
 import "cmp"
 
 // These commands change a record after the claim. Each names the fence of its claim. If another claim
-// has replaced that one, the command changes nothing. A slot is the key's record in a transaction.
+// has replaced that one, the command changes nothing.
 
 // withFence applies c if the record of its key still has the fence that c names. A record can outlast its
 // RELEASE (see release). It then has no holder, so only commands of operators are applied to it.

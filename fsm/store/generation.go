@@ -88,7 +88,7 @@ type generation struct {
 	keys     int    // how many are stored
 	size     int    // bytes of these keys and their values
 	moveFrom []byte // the first key in Pebble that moveKeys has yet to move
-	tracked  bool   // it has or had an index file, so batches record which keys it loses (see indexing)
+	tracked  bool   // it has or had an index file, so batches record in tableIndex which keys it loses (see indexing)
 
 	file atomic.Pointer[indexFile] // nil if it has no index file that can be used
 }

@@ -15,12 +15,8 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// loading builds the index in memory after a store was opened. The index maps each key to its
-// generation, a group of keys that were written at about the same time (generation.go).
-//
-// A full generation gets an index file on disk, with the hashes of its keys (see indexing). Loading
-// reads that file or, without a usable one, the keys. A generation that has or had a file is "tracked":
-// Pebble's keys in tableIndex describe the file, and list the keys that the generation has lost since.
+// loading builds the index in memory (see generations) after a store was opened. For each generation it
+// reads the index file (see indexing) or, without a usable one, the keys.
 //
 // Without the whole index, a stored key could be taken for a new one, and its request would run
 // again. So reads of keys in generations wait, and so do all writes.

@@ -14,9 +14,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// indexFile describes the index file of a full generation, a group of keys that were written at about
-// the same time. With the file, a start and a search need not read these keys (see indexing). It is
-// written once, and is a sequence of pages. For 131,072 keys with two search terms (Terms) each:
+// indexFile describes the index file of a full generation (see indexing). The file is written once, and
+// is a sequence of pages. For 131,072 keys with two search terms (Terms) each:
 //
 //	page 0          1 MiB       the hash of each key: all that a start reads
 //	page 1          some 40 KiB the first key of each run. A run is 256 keys in a row, or fewer if large

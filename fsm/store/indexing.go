@@ -15,9 +15,8 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
-// indexing writes index files in the background: one for each full generation, a group of keys that
-// were written at about the same time (generation.go). The file has the hashes of these keys, so
-// opening the store and searching it need not read the keys themselves.
+// indexing writes index files in the background: one for each full generation. The file has the hashes
+// of its keys, so opening the store and searching it need not read the keys themselves.
 //
 // A full generation never gets another key, but it loses some. So each batch that removes keys also
 // stores their hashes, in a "removal". A removal is filed under the generation's key count before that

@@ -39,8 +39,7 @@ func (m *Mem) Scan(from, to []byte) iter.Seq2[Pair, error] {
 }
 
 func (m *Mem) Batch() Batch {
-	// The batch keeps its writes in memory, and this function commits them. There is only one batch
-	// at a time, so nobody else changes the tree.
+	// There is only one batch at a time, so nobody else changes the tree.
 	return newOverlay(m, 0, func(writes map[string][]byte) error {
 		next := m.tree.Load().Copy()
 		for key, value := range writes {

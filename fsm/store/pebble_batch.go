@@ -11,15 +11,9 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// This file commits batches to Pebble. Most keys are in generations, groups of keys that were
-// written at about the same time. Only the current one grows, so that Pebble need not rewrite the
-// files of the others (see generation.go). So a key of generation 1 that is written to again moves:
-// one Pebble batch deletes it there and sets it in the current one.
-//
-// The functions below fill two things side by side: b, the batch for Pebble, and c, the changes that
-// the index in memory needs when b is committed.
+// This file commits batches to Pebble. Its functions fill two things side by side: b, the batch for
+// Pebble, and c, the changes that the index in memory needs when b is committed.
 
-// Batch implements Store. The batch keeps its writes in memory (newOverlay) until it is committed.
 func (p *Pebble) Batch() Batch {
 	w := &pebbleBatch{Pebble: p, locations: make(map[string]location, p.lastWrites/4)}
 	o := newOverlay(w, p.lastWrites, w.commit)

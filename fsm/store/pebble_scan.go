@@ -10,11 +10,8 @@ import (
 	"github.com/cockroachdb/pebble/v2"
 )
 
-// Scan implements Store: it yields the pairs in [from, to) in the order of their keys.
-//
-// Most keys are in generations, groups of keys that were written at about the same time. Each
-// generation has its own range in Pebble (generation.go). So Scan has one iterator for each, and
-// always yields the smallest of their next keys. Keys below firstInGeneration are in no generation.
+// Scan implements Store. Each generation has its own range in Pebble. So Scan has one iterator for
+// each, and always yields the smallest of their next keys.
 func (p *Pebble) Scan(from, to []byte) iter.Seq2[Pair, error] {
 	first := []byte{firstInGeneration}
 	if to != nil && bytes.Compare(to, first) <= 0 {
@@ -33,10 +30,8 @@ func (p *Pebble) Scan(from, to []byte) iter.Seq2[Pair, error] {
 
 const maxSearching = 16 // how many index files are read at the same time: they are seldom in memory
 
-// Search implements Indexed: it is a Scan that may skip keys that have none of the terms. A term is
-// derived from a key, such as 4 bytes of its hash (termsOf in package fsm). The index file of a
-// generation (see indexing) names the spans, or ranges of keys, that may have a term. Only those are
-// read. A generation without such a file, usually only the current one, is read in full.
+// Search implements Indexed. The index file of a generation names the spans that may have a term, and
+// only those are read. A generation without such a file, usually only the current one, is read in full.
 func (p *Pebble) Search(terms [][]byte, from, to []byte) iter.Seq2[Pair, error] {
 	return sequence(func(yield func(Pair) bool) error {
 		if err := p.loading.wait(); err != nil {

@@ -20,10 +20,8 @@ import (
 	"github.com/onced/onced/fsm/store/rowfile"
 )
 
-// A generation is a group of keys that were written at about the same time. Releases up to 0.1.0
-// moved old generations out of Pebble, each into a row file. A row is a key with its value. The first
-// start of a newer release moves the rows back (importRowFiles). Pebble's keys begin with the letter
-// of a table and the number of a generation:
+// Releases up to 0.1.0 moved old generations out of Pebble, each into a file (package rowfile). The first
+// start of a newer release moves the rows back (importRowFiles). Pebble's keys about these files are:
 //
 //	'x' number reference  tableDeletedRow: the row at this place of the file counts as deleted
 //	'y' number            tableRowFile: the entry that says that the file exists. Its value has the

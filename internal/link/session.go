@@ -16,8 +16,7 @@ import (
 	"github.com/onced/onced/internal/protocol"
 )
 
-// session is the node's end of a link: one connection that carries many commands of a gateway or the Go library (link.go).
-// Each worker reads a command, and runs the HTTP handler (crew.go). A long response goes back in pieces.
+// session is the node's end of a link. Each worker reads a command, and runs the HTTP handler (crew.go).
 type session struct {
 	server    *Server
 	conn      net.Conn

@@ -22,8 +22,7 @@ const (
 	ProgressHeader = "Onced-Progress"
 )
 
-// HeldKey is a blocked key in the response to GET /v1/blocked: nobody may claim it until its unknown
-// outcome is settled.
+// HeldKey is a blocked key in the response to GET /v1/blocked.
 type HeldKey struct {
 	Namespace string `json:"namespace"`
 	Key       string `json:"key"`

@@ -145,7 +145,6 @@ const (
 	ProblemMedia = "application/problem+json"
 )
 
-// Type returns the field "type" of p.
 func (p *Problem) Type() string { return ProblemType + p.Slug }
 
 func (p *Problem) Error() string { return p.Slug + ": " + p.Detail }

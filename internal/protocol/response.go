@@ -29,9 +29,7 @@ type Response struct {
 	Replayed bool
 }
 
-// Headers of requests and responses.
 const (
-	// KeyHeader carries the key.
 	KeyHeader = "Idempotency-Key"
 	// TTLHeader has the number of seconds for which the record is still kept.
 	TTLHeader = "Idempotency-TTL"

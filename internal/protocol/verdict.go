@@ -37,7 +37,6 @@ type Facts struct {
 // ledger marks its responses. Unlike a real check, it cannot finish a charge.
 type Probe int
 
-// The results of a probe.
 const (
 	NotProbed Probe = iota
 	ProbeFailed
@@ -48,7 +47,6 @@ const (
 // Check is the result of an outcome check for the request.
 type Check int
 
-// The results of an outcome check.
 const (
 	NotChecked Check = iota
 	CheckFailed
@@ -61,7 +59,6 @@ const (
 // Login says whether a redirect leads to the page to which caller-url sends those whose login has ended.
 type Login int
 
-// Where a redirect leads.
 const (
 	LoginNotAsked Login = iota
 	ToLogin

@@ -1,6 +1,6 @@
 // Package rowfile reads the row files of releases up to 0.1.0. Nothing writes them any more: after
 // an upgrade a node imports them into Pebble, and deletes them. A row is a key with its value. Each
-// file has the rows of one generation, a group of keys that were written at about the same time.
+// file has the rows of one generation (fsm/store/generation.go).
 //
 // The rows are not sorted by key. A list of references says in which order to read them:
 //
