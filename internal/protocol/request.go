@@ -239,3 +239,13 @@ func ReadBody(w http.ResponseWriter, r *http.Request, limit int64) ([]byte, erro
 	}
 	return body.Bytes(), nil
 }
+
+// SlashRedirect returns the path to which a response redirects, if that differs from the requested
+// path only by a trailing slash. Otherwise it returns "". Django redirects /outcome to /outcome/.
+func SlashRedirect(requested string, status int, h http.Header) string {
+	to, err := url.Parse(h.Get("Location"))
+	if status/100 != 3 || err != nil || to.Path != requested+"/" && to.Path+"/" != requested {
+		return ""
+	}
+	return to.Path
+}
