@@ -82,10 +82,6 @@ type bufferedFile struct {
 	buffer *bufio.Writer
 }
 
-func newBufferedFile(f vfs.File) bufferedFile {
-	return bufferedFile{f, bufio.NewWriterSize(f, 256<<10)}
-}
-
 func (f bufferedFile) Write(p []byte) (int, error) { return f.buffer.Write(p) }
 func (f bufferedFile) Sync() error                 { return errors.Join(f.buffer.Flush(), f.File.Sync()) }
 func (f bufferedFile) SyncData() error             { return errors.Join(f.buffer.Flush(), f.File.SyncData()) }

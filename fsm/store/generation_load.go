@@ -24,7 +24,7 @@ type loading struct {
 	start       func()        // does not wait; only the first call has an effect
 	done        chan struct{} // closed at the end, when err is set
 	err         error
-	stop        atomic.Bool  // set by cancel
+	stop        atomic.Bool  // set by Close
 	read, total atomic.Int64 // how many generations have been read, and how many there are
 }
 
@@ -64,11 +64,6 @@ func (l *loading) wait() error {
 		<-l.done
 	}
 	return l.err
-}
-
-func (l *loading) cancel() {
-	l.stop.Store(true)
-	_ = l.wait()
 }
 
 // Loaded returns a channel that is closed when the store has loaded, or has failed to. Until then

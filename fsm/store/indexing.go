@@ -287,10 +287,7 @@ func (p *Pebble) linkIndexFiles(dir string) error {
 
 // sealNumbers returns a value with a digest (see Seal) and these numbers, of 8 bytes each.
 func sealNumbers(key []byte, numbers []uint64) []byte {
-	value := make([]byte, HeaderSize, HeaderSize+8*len(numbers))
-	for _, n := range numbers {
-		value = binary.BigEndian.AppendUint64(value, n)
-	}
+	value, _ := binary.Append(make([]byte, HeaderSize), binary.BigEndian, numbers) // numbers can always be encoded
 	Seal(value, key)
 	return value
 }

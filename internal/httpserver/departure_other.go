@@ -2,9 +2,7 @@
 
 package httpserver
 
-import (
-	"net"
-)
+import "net"
 
 func stateOf(*net.TCPConn) tcpState { return tcpState{} }
 

@@ -59,7 +59,10 @@ func (s *Server) serve(conn net.Conn, from io.Reader, template *http.Request, he
 		conn.Close()
 		l.cancelAll()
 	}()
-	l.crew.run(l.work)
+	l.crew.run(func() {
+		for l.workUntilCancelled() {
+		}
+	})
 	end()
 	l.w.Stop()
 }
@@ -164,15 +167,9 @@ func (l *session) admit(f frames.Frame, cancel context.CancelFunc) (job, error) 
 // keptBuffer is the largest buffer that an idle worker keeps.
 const keptBuffer = 4 << 10
 
-// work is the loop of a worker.
-func (l *session) work() {
-	for l.workUntilCancelled() {
-	}
-}
-
 // workUntilCancelled runs one job after another. To save allocations, they all use the same request,
 // context and responseWriter. So the handler must not keep these after it returns. It returns true after a
-// cancellation, so that work makes a new context, and false if the worker should end.
+// cancellation, so that the worker begins again with a new context, and false if the worker should end.
 func (l *session) workUntilCancelled() bool {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
