@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/fsm/store"
 	"github.com/onced/onced/internal/protocol"
 )
 
@@ -99,7 +100,7 @@ func TestACommandThatNoGatewayMaySendIsRefused(t *testing.T) {
 
 func TestAStartingNodeDoesNotSayThatItBelongsToAnotherCluster(t *testing.T) {
 	s := newService(t)
-	empty, err := fsm.Open(fsm.NewMem())
+	empty, err := fsm.Open(store.NewMem())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -19,6 +19,7 @@ import (
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/fsm/store"
 	"github.com/onced/onced/internal/cert"
 	"github.com/onced/onced/internal/shed"
 )
@@ -66,7 +67,7 @@ func newNode(t testing.TB) *node { return newNodeAt(t, fsm.FeatureLevel) }
 
 func newNodeAt(t testing.TB, level uint32) *node {
 	t.Helper()
-	machine, err := fsm.Open(fsm.NewMem())
+	machine, err := fsm.Open(store.NewMem())
 	if err != nil {
 		t.Fatal(err)
 	}

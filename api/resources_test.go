@@ -13,6 +13,7 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/fsm/store"
 	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/released"
 )
@@ -130,12 +131,12 @@ func TestADeleteRemovesTheUniqueValuesThatAnEarlierReleaseStored(t *testing.T) {
 func TestTheResourcesOfEachReleaseAreDeletedWhole(t *testing.T) {
 	for _, was := range released.AllData(t) {
 		t.Run(was.Name, func(t *testing.T) {
-			store, err := fsm.OpenPebble(filepath.Join(was.Unpack(t), "state", "store-000001"), fsm.PebbleOptions{})
+			db, err := store.OpenPebble(filepath.Join(was.Unpack(t), "state", "store-000001"), store.PebbleOptions{})
 			if err != nil {
 				t.Fatal(err)
 			}
-			defer store.Close()
-			machine, err := fsm.Open(store)
+			defer db.Close()
+			machine, err := fsm.Open(db)
 			if err != nil {
 				t.Fatal(err)
 			}

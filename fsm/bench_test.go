@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"runtime"
 	"testing"
+
+	"github.com/onced/onced/fsm/store"
 )
 
 // benchBatch is how many commands a log entry packs under load.
@@ -179,13 +181,13 @@ func BenchmarkListOfARareState(b *testing.B) {
 // benchmark runs bench on a machine over each store. In "generations" nearly all keys are in old
 // generations.
 func benchmark(b *testing.B, bench func(*testing.B, *rig)) {
-	for name, options := range map[string]PebbleOptions{
+	for name, options := range map[string]store.PebbleOptions{
 		"mem": {}, "pebble": {}, "generations": {GenerationKeys: 1 << 10},
 	} {
 		b.Run(name, func(b *testing.B) {
-			r := &rig{TB: b, store: NewMem(), now: start}
+			r := &rig{TB: b, store: store.NewMem(), now: start}
 			if name != "mem" {
-				p, err := OpenPebble(b.TempDir(), options)
+				p, err := store.OpenPebble(b.TempDir(), options)
 				if err != nil {
 					b.Fatal(err)
 				}

@@ -18,7 +18,7 @@ import (
 var ErrUndecodable = errors.New("entry cannot be decoded")
 
 // ErrCorruptEntry means that a log entry does not match its checksum. The node must stop. It is not
-// ErrCorrupt, because the store is intact, and a restart may read or receive a good copy of the entry.
+// store.ErrCorrupt, because the store is intact, and a restart may read or receive a good copy of the entry.
 var ErrCorruptEntry = errors.New("log entry is corrupt")
 
 // EncodeEntry returns the payload of one log entry: the cluster time, and encoded Commands that are

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"iter"
 	"testing"
+
+	"github.com/onced/onced/fsm/store"
 )
 
 // set writes value under key, without the machine.
@@ -105,12 +107,12 @@ func TestAFlippedBitIsFoundWhereverItIsRead(t *testing.T) {
 				bad := bytes.Clone(good)
 				bad[i/8] ^= 1 << (i % 8)
 				set(t, r.store, test.key, bad)
-				if err := test.read(r); !errors.Is(err, ErrCorrupt) {
+				if err := test.read(r); !errors.Is(err, store.ErrCorrupt) {
 					t.Fatalf("with bit %d flipped it says %v", i, err)
 				}
 			}
 			set(t, r.store, test.key, good[:4])
-			if err := test.read(r); !errors.Is(err, ErrCorrupt) {
+			if err := test.read(r); !errors.Is(err, store.ErrCorrupt) {
 				t.Fatalf("cut short it says %v", err)
 			}
 			set(t, r.store, test.key, good)
@@ -160,7 +162,7 @@ func TestAStoreThatContradictsItselfIsCorrupt(t *testing.T) {
 				}
 			}
 			set(t, r.store, test.key, value)
-			if err := test.read(r); !errors.Is(err, ErrCorrupt) {
+			if err := test.read(r); !errors.Is(err, store.ErrCorrupt) {
 				t.Errorf("it says %v", err)
 			}
 		})
@@ -174,7 +176,7 @@ func TestARecordInNoStateIsCorrupt(t *testing.T) {
 	for _, state := range []State{State_ABSENT, State_UNKNOWN + 1, -1} {
 		r := furnished(t)
 		put(t, r.store, claimedKey, &Record{State: state})
-		if _, err := r.Lookup("ns", "k"); !errors.Is(err, ErrCorrupt) {
+		if _, err := r.Lookup("ns", "k"); !errors.Is(err, store.ErrCorrupt) {
 			t.Errorf("in state %d Lookup says %v", state, err)
 		}
 	}

@@ -6,6 +6,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"pgregory.net/rapid"
+
+	"github.com/onced/onced/fsm/store"
 )
 
 // A replica crashes again and again. It loses what was not written out, and gets the log from there
@@ -17,7 +19,7 @@ func TestACrashedReplicaGoesOnFromItsLog(t *testing.T) {
 		disk, synced := vfs.NewCrashableMem(), uint64(0)
 		last := h.entries[len(h.entries)-1].Index
 		for lives := 1; ; lives++ {
-			p, err := OpenPebble("db", PebbleOptions{
+			p, err := store.OpenPebble("db", store.PebbleOptions{
 				FS: disk, CacheBytes: 1 << 20, MemTableBytes: 64 << 10, GenerationKeys: 5, SpareGenerations: 1,
 			})
 			if err != nil {

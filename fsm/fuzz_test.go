@@ -82,7 +82,7 @@ func FuzzCommand(f *testing.F) {
 	})
 }
 
-// Whatever is stored under a key, reading it returns a value or ErrCorrupt.
+// Whatever is stored under a key, reading it returns a value or store.ErrCorrupt.
 func FuzzValue(f *testing.F) {
 	tables := [][]byte{metaKey, createdKey, resourceKey, doneKey, uniqueKey, tokensKey}
 	r := furnished(f)
@@ -103,7 +103,7 @@ func FuzzValue(f *testing.F) {
 		}
 		r := furnished(t)
 		set(t, r.store, at, append([]byte{}, value...))
-		if _, err := Open(r.store); err != nil && !errors.Is(err, ErrCorrupt) && at[0] != tableMeta {
+		if _, err := Open(r.store); err != nil && !errors.Is(err, store.ErrCorrupt) && at[0] != tableMeta {
 			t.Errorf("Open says %v", err)
 		}
 		for name, read := range map[string]func() error{
@@ -118,7 +118,7 @@ func FuzzValue(f *testing.F) {
 				return err
 			},
 		} {
-			if err := read(); err != nil && !errors.Is(err, ErrCorrupt) {
+			if err := read(); err != nil && !errors.Is(err, store.ErrCorrupt) {
 				t.Errorf("%s says %v", name, err)
 			}
 		}

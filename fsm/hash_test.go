@@ -6,6 +6,8 @@ import (
 
 	"google.golang.org/protobuf/proto"
 	"google.golang.org/protobuf/reflect/protoreflect"
+
+	"github.com/onced/onced/fsm/store"
 )
 
 func TestHashIsAboveCompression(t *testing.T) {
@@ -163,12 +165,12 @@ func other(m protoreflect.Message, f protoreflect.FieldDescriptor) protoreflect.
 // hashOf returns the hash of a state that only has root.
 func hashOf(t *testing.T, key []byte, root message) [32]byte {
 	t.Helper()
-	store := NewMem()
-	m, err := Open(store)
+	db := store.NewMem()
+	m, err := Open(db)
 	if err != nil {
 		t.Fatal(err)
 	}
-	put(t, store, key, root)
+	put(t, db, key, root)
 	h, err := m.Hash()
 	if err != nil {
 		t.Fatal(err)

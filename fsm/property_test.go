@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"pgregory.net/rapid"
+
+	"github.com/onced/onced/fsm/store"
 )
 
 // history is a log, with the outcomes that the model gives.
@@ -161,7 +163,7 @@ func drawCommand(t *rapid.T, m *model, n int) *Command {
 // replay applies the history to a new machine, in random batches. Some begin with entries that were
 // applied before, and the machine is opened again in between.
 func (h *history) replay(t *rapid.T, tb testing.TB) *rig {
-	r := &rig{TB: tb, store: NewMem(), now: start}
+	r := &rig{TB: tb, store: store.NewMem(), now: start}
 	r.reopen()
 	for next := 0; next < len(h.entries); {
 		if rapid.IntRange(0, 3).Draw(t, "reopen") == 0 {
@@ -230,7 +232,7 @@ func TestReplicasAgreeWithTheModel(t *testing.T) {
 func TestOneFenceIsOneGrant(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
 		h := drawHistory(rt)
-		r := &rig{TB: t, store: NewMem()}
+		r := &rig{TB: t, store: store.NewMem()}
 		r.reopen()
 		applied, err := r.Apply(h.entries)
 		if err != nil {

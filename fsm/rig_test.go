@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/onced/onced/fsm/store"
 )
 
 // start is the cluster time at which a rig's clock begins.
@@ -33,7 +35,7 @@ func newRig(t testing.TB) *rig {
 
 func newUnboundRig(t testing.TB) *rig {
 	t.Helper()
-	r := &rig{TB: t, store: NewMem(), now: start}
+	r := &rig{TB: t, store: store.NewMem(), now: start}
 	r.reopen()
 	return r
 }

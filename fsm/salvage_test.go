@@ -4,12 +4,14 @@ import (
 	"bytes"
 	"slices"
 	"testing"
+
+	"github.com/onced/onced/fsm/store"
 )
 
 // salvaged replaces the state of r by what is left without the pairs that are lost, and after the entries of log.
 func (r *rig) salvaged(lost func(Pair) bool, log ...*Command) Loss {
 	r.Helper()
-	damaged, into := r.store, NewMem()
+	damaged, into := r.store, store.NewMem()
 	s, err := NewSalvage(into, func(yield func(Pair, error) bool) {
 		for p, err := range damaged.Scan(nil, nil) {
 			if !lost(p) && !yield(p, err) {

@@ -11,6 +11,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2/vfs"
 	"pgregory.net/rapid"
+
+	"github.com/onced/onced/fsm/store"
 )
 
 // checkStandalone checks what the sweep takes on trust: each entry of the due index that has a size names a
@@ -99,11 +101,11 @@ func (r *rig) rollBack() {
 // neither. The third changes between the two at its restarts, on a Pebble whose keys collide and move.
 func TestSizesInTheDueIndexChangeNoOutcome(t *testing.T) {
 	rapid.Check(t, func(rt *rapid.T) {
-		options := PebbleOptions{FS: vfs.NewMem(), CacheBytes: 1 << 20, MemTableBytes: 64 << 10, GenerationKeys: 2, SpareGenerations: 1}
+		options := store.PebbleOptions{FS: vfs.NewMem(), CacheBytes: 1 << 20, MemTableBytes: 64 << 10, GenerationKeys: 2, SpareGenerations: 1}
 		if hashes := rapid.SampledFrom([]uint64{0, 2, 5}).Draw(rt, "hashes"); hashes > 0 {
 			options.Hash = func(key []byte) uint64 { return uint64(key[len(key)-1]) % hashes }
 		}
-		with, without, mixed := &rig{TB: t, store: NewMem()}, &rig{TB: t, store: NewMem()}, &rig{TB: t, store: NewMem()}
+		with, without, mixed := &rig{TB: t, store: store.NewMem()}, &rig{TB: t, store: store.NewMem()}, &rig{TB: t, store: store.NewMem()}
 		defer func() { mixed.store.Close() }()
 		with.reopen()
 		without.rollBack()
@@ -112,7 +114,7 @@ func TestSizesInTheDueIndexChangeNoOutcome(t *testing.T) {
 				rt.Fatal(err)
 			}
 			mixed.store.Close()
-			p, err := OpenPebble("db", options)
+			p, err := store.OpenPebble("db", options)
 			if err != nil {
 				rt.Fatal(err)
 			}

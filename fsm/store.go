@@ -207,14 +207,4 @@ type (
 	Store = store.Store
 	Batch = store.Batch
 	Pair  = store.Pair
-	Mem   = store.Mem
 )
-
-// ErrCorrupt is the error for bytes that are not what was once written.
-var ErrCorrupt = store.ErrCorrupt
-
-// IsDamage reports whether err comes from data that is corrupt, or that the disk cannot read.
-func IsDamage(err error) bool { return store.IsDamage(err) }
-
-// NewMem returns an empty store in memory.
-func NewMem() *Mem { return store.NewMem() }

@@ -7,6 +7,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/onced/onced/fsm/store"
 )
 
 // In these tests, the body of a resource is a list such as "a=1 a=2 b=1": values in the fields a and b.
@@ -344,7 +346,7 @@ func TestASalvageKeepsTheCreatesAfterAFieldWasAddedAgain(t *testing.T) {
 		r.stores(fmt.Sprint("r", i), fmt.Sprint("a=", i))
 	}
 	r.do(removeUnique("remove", "a"))
-	damaged := &rig{TB: t, store: NewMem(), index: r.index, now: r.now}
+	damaged := &rig{TB: t, store: store.NewMem(), index: r.index, now: r.now}
 	batch := damaged.store.Batch()
 	for p := range r.store.Scan(nil, nil) {
 		batch.Set(p.Key, p.Value)

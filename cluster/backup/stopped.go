@@ -21,6 +21,7 @@ import (
 	"github.com/onced/onced/cluster/peer"
 	"github.com/onced/onced/cluster/state"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/fsm/store"
 )
 
 // ErrPartial is the error of WriteStopped for a data directory that needs SalvageStopped.
@@ -77,7 +78,7 @@ type stoppedBackup struct {
 
 	begun    bool // out has got bytes, so there can be no second attempt
 	damage   Damage
-	manifest error // of fsm.CheckManifest
+	manifest error // of store.CheckManifest
 }
 
 func (b *stoppedBackup) Write(p []byte) (int, error) {
@@ -95,14 +96,14 @@ func (b *stoppedBackup) run(ctx context.Context) (err error) {
 		return err
 	}
 	defer func() { err = errors.Join(err, lock.Close()) }()
-	if err = b.attempt(ctx); fsm.IsDamage(err) && !b.begun {
+	if err = b.attempt(ctx); store.IsDamage(err) && !b.begun {
 		if !b.mayBePartial {
 			return fmt.Errorf("%w: %w", ErrPartial, b.explain(err))
 		}
 		b.damage.Store = b.explain(err)
 		err = b.attempt(ctx)
 	}
-	if errors.Is(err, errNothingLeft) || errors.Is(err, fsm.ErrNoMeta) || fsm.IsDamage(err) && !b.begun {
+	if errors.Is(err, errNothingLeft) || errors.Is(err, fsm.ErrNoMeta) || store.IsDamage(err) && !b.begun {
 		why := withCause(err, cmp.Or(b.damage.Log, b.damage.Store))
 		return fmt.Errorf("the data directory %s cannot be saved: %w. Keep the directory, and see \"No store is intact\" in docs/runbook.md", b.dataDir, why)
 	}
@@ -149,7 +150,7 @@ func (b *stoppedBackup) attempt(ctx context.Context) (err error) {
 	case <-working.Done():
 		// The next attempt needs the store's lock. But after other failures, such as a full disk, a store may
 		// never return.
-		if fsm.IsDamage(context.Cause(working)) {
+		if store.IsDamage(context.Cause(working)) {
 			<-closed
 		}
 	}
@@ -160,12 +161,12 @@ func (b *stoppedBackup) attempt(ctx context.Context) (err error) {
 }
 
 func (b *stoppedBackup) writeFork(ctx context.Context, fail func(error), fork *state.Fork) (err error) {
-	b.manifest, b.damage.Log = fsm.CheckManifest(fork.StoreDir()), nil
+	b.manifest, b.damage.Log = store.CheckManifest(fork.StoreDir()), nil
 	salvaged := b.damage.Store != nil
 	if salvaged {
 		b.damage.Loss, err = fork.Salvage(ctx, fail)
 	} else {
-		err = fsm.CheckTables(fork.StoreDir()) // before compactions begin, which would make the result depend on timing
+		err = store.CheckTables(fork.StoreDir()) // before compactions begin, which would make the result depend on timing
 	}
 	if err = cmp.Or(ctx.Err(), err); err != nil {
 		return err

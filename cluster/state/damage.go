@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/fsm/store"
 )
 
 // A store remembers damage by a file in its directory, so the file goes when the store is replaced.
@@ -42,7 +43,7 @@ func (s *State) Dropped() uint64 { return s.dropped.Load() }
 
 // FoundDamage reports whether the store in use is marked as damaged, or has damage that was only reported.
 func (s *State) FoundDamage() bool {
-	return s.fromLive(func(live *store) bool { return live.damaged || live.reported.Load() })
+	return s.fromLive(func(live *openedStore) bool { return live.damaged || live.reported.Load() })
 }
 
 func (s *State) inStore(number uint64, name string) string {
@@ -73,7 +74,7 @@ func (s *State) readDamage(number uint64) (marked, reported bool, _ error) {
 }
 
 // report notes damage that a check has found in st.
-func (s *State) report(st *store, err error) {
+func (s *State) report(st *openedStore, err error) {
 	s.writeReport(st.number, err.Error())
 	st.reported.Store(true)
 }
@@ -91,10 +92,10 @@ func (s *State) writeReport(number uint64, found string) {
 // So may a read error: network volumes can have one on all nodes at once. The first is only reported, and
 // a scrub that finds nothing withdraws the report. A read error of a store with a report marks it.
 func (s *State) failStore(number uint64, err error) {
-	if fsm.IsDamage(err) {
+	if store.IsDamage(err) {
 		s.marking.Do(func() {
 			_, noReport := s.disk.ReadFile(s.inStore(number, reportFile))
-			if noReport != nil && !errors.Is(err, fsm.ErrCorrupt) {
+			if noReport != nil && !errors.Is(err, store.ErrCorrupt) {
 				s.writeReport(number, err.Error())
 			} else if err := s.disk.WriteFile(s.inStore(number, damagedFile), []byte(err.Error()+"\n")); err != nil {
 				s.opts.Log.Error("the damaged store could not be marked, so the node may start as healthy: replace it", "error", err)
@@ -149,7 +150,7 @@ func (s *State) Scrub(ctx context.Context) error {
 			return ctx.Err()
 		case <-time.After(time.Duration(n) * time.Second / scrubBytes):
 		}
-		if !s.fromLive(func(now *store) bool { return now == live }) {
+		if !s.fromLive(func(now *openedStore) bool { return now == live }) {
 			return errReplaced
 		}
 		return nil

@@ -13,16 +13,16 @@ import (
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
 
-	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/fsm/store"
 	"github.com/onced/onced/internal/tests/virtual"
 )
 
 // settled returns a state without background work, and the directory of its store. All tables are from
 // one flush, so they have Bloom filters. Call it in virtual time.
-func settled(t *testing.T) (s *State, store string) {
+func settled(t *testing.T) (s *State, storeDir string) {
 	t.Helper()
 	o := options(t)
-	o.Disk = Files(fsm.PebbleOptions{}) // one generation, so nothing is indexed
+	o.Disk = Files(store.PebbleOptions{}) // one generation, so nothing is indexed
 	s, err := Open(filepath.Join(t.TempDir(), "state"), o)
 	check(t, err)
 	t.Cleanup(func() { check(t, s.Close()) })
@@ -78,7 +78,7 @@ func wantUnsendable(t *testing.T, s *State) {
 	if err == nil {
 		check(t, content.Close())
 	}
-	if !errors.Is(err, fsm.ErrCorrupt) || !s.FoundDamage() || !handsOver {
+	if !errors.Is(err, store.ErrCorrupt) || !s.FoundDamage() || !handsOver {
 		t.Errorf("error %v, found damage: %t, hands over: %t", err, s.FoundDamage(), handsOver)
 	}
 }
@@ -100,7 +100,7 @@ func TestADamagedFilterIsNotInstalledButIsRestored(t *testing.T) {
 		data, err := io.ReadAll(content)
 		check(t, errors.Join(err, content.Close()))
 		target := openState(t, filepath.Join(t.TempDir(), "target"))
-		if _, err := deliver(target, describe(currentID, source.Meta()), data); !errors.Is(err, fsm.ErrCorrupt) || target.FoundDamage() {
+		if _, err := deliver(target, describe(currentID, source.Meta()), data); !errors.Is(err, store.ErrCorrupt) || target.FoundDamage() {
 			t.Errorf("error %v, and the receiver counts as damaged: %t", err, target.FoundDamage())
 		}
 		check(t, Load(filepath.Join(t.TempDir(), "loaded"), bytes.NewReader(data)))

@@ -11,19 +11,19 @@ import (
 	"runtime"
 	"time"
 
-	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/fsm/store"
 	"github.com/onced/onced/internal/durable"
 )
 
 // directories implements Disk with real files. Each store is a Pebble database in a directory.
-type directories struct{ pebble fsm.PebbleOptions }
+type directories struct{ pebble store.PebbleOptions }
 
-var _ filtered = (*fsm.Pebble)(nil)
+var _ filtered = (*store.Pebble)(nil)
 
 // Files returns a Disk whose stores are Pebble databases with these settings.
-func Files(o fsm.PebbleOptions) Disk { return directories{o} }
+func Files(o store.PebbleOptions) Disk { return directories{o} }
 
-func defaultDisk() Disk { return directories{fsm.PebbleOptions{Pace: pace}} }
+func defaultDisk() Disk { return directories{store.PebbleOptions{Pace: pace}} }
 
 func (directories) MakeDir(path string) error { return durable.MakeDir(path) }
 
@@ -52,7 +52,7 @@ func (d directories) Open(path string, o StoreOptions) (Store, error) {
 		_, _ = rand.Read(seed[:]) // it never fails
 		return seed
 	}
-	p, err := fsm.OpenPebble(path, settings)
+	p, err := store.OpenPebble(path, settings)
 	if err != nil {
 		return nil, err
 	}
@@ -75,7 +75,7 @@ const (
 	maxLag = 50 * time.Millisecond
 )
 
-// pace implements fsm.PebbleOptions.Pace. It slows the store's background work down to paceBytes a
+// pace implements store.PebbleOptions.Pace. It slows the store's background work down to paceBytes a
 // second. The store calls pause after each 32 KiB, which are allowed 2 ms: if they took 0.5 ms,
 // pause sleeps for 1.5 ms. Otherwise a flush would take a processor for some tenths of a second, on
 // all nodes at about the same time, and requests would wait for it.

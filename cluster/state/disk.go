@@ -67,7 +67,7 @@ type Store interface {
 
 // filtered is a Store with Bloom filters, which a read of all keys does not check.
 type filtered interface {
-	// CheckFilters returns fsm.ErrCorrupt if a filter is damaged. The store must be ReadOnly.
+	// CheckFilters returns store.ErrCorrupt if a filter is damaged. The store must be ReadOnly.
 	CheckFilters(pause func() error) error
 }
 

@@ -13,7 +13,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/fsm/store"
 )
 
 // This file installs a snapshot of the leader (Restore). At the next start, it repairs what a killed
@@ -52,7 +52,7 @@ func (s *State) readCurrent() (c current, err error) {
 	data, err := s.disk.ReadFile(filepath.Join(s.dir, currentFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		if hasStores {
-			return c, fmt.Errorf("%w: there are stores, but the file %s is missing", fsm.ErrCorrupt, currentFile)
+			return c, fmt.Errorf("%w: there are stores, but the file %s is missing", store.ErrCorrupt, currentFile)
 		}
 		return current{Store: 1}, nil
 	}
@@ -60,12 +60,12 @@ func (s *State) readCurrent() (c current, err error) {
 		return c, err
 	}
 	if err := json.Unmarshal(data, &c); err != nil {
-		return c, fmt.Errorf("%w: file %s: %w", fsm.ErrCorrupt, currentFile, err)
+		return c, fmt.Errorf("%w: file %s: %w", store.ErrCorrupt, currentFile, err)
 	}
 	// A new node may have been killed after it wrote CURRENT, and before it created store 1. Any
 	// other missing store is damage.
 	if (c.Store != 1 || hasStores) && !slices.Contains(names, filepath.Base(s.storeDir(c.Store))) {
-		return c, fmt.Errorf("%w: file %s: there is no store %d", fsm.ErrCorrupt, currentFile, c.Store)
+		return c, fmt.Errorf("%w: file %s: there is no store %d", store.ErrCorrupt, currentFile, c.Store)
 	}
 	return c, nil
 }
@@ -145,7 +145,7 @@ func (s *State) Restore(io.ReadCloser) error {
 }
 
 // switchTo makes next the live store. The previous one is closed and removed once nobody reads it.
-func (s *State) switchTo(next *store, installed uint64) {
+func (s *State) switchTo(next *openedStore, installed uint64) {
 	s.mu.Lock()
 	old := s.live
 	s.live, s.installed = next, installed

@@ -16,6 +16,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/fsm/store"
 )
 
 // behind returns a state with that many entries, and a snapshot with more of them.
@@ -383,7 +384,7 @@ func flipTables(t *testing.T, dir string) {
 func TestDamageIsNotInstalled(t *testing.T) {
 	for name, damage := range map[string]func(t *testing.T, dir string){
 		"a record": func(t *testing.T, dir string) {
-			p, err := fsm.OpenPebble(dir, fsm.PebbleOptions{})
+			p, err := store.OpenPebble(dir, store.PebbleOptions{})
 			check(t, err)
 			flipValue(t, p)
 			check(t, p.Close())
@@ -400,10 +401,10 @@ func TestDamageIsNotInstalled(t *testing.T) {
 			target := openState(t, filepath.Join(t.TempDir(), "target"))
 			target.ApplyBatch(journal(t, 1, 20))
 			meta := &raft.SnapshotMeta{Index: 50, Term: 1, Configuration: configuration, ConfigurationIndex: 1}
-			if _, err := deliver(target, meta, data); !errors.Is(err, fsm.ErrCorrupt) {
+			if _, err := deliver(target, meta, data); !errors.Is(err, store.ErrCorrupt) {
 				t.Errorf("received: error %v", err)
 			}
-			if err := Load(filepath.Join(t.TempDir(), "loaded"), bytes.NewReader(data)); !errors.Is(err, fsm.ErrCorrupt) {
+			if err := Load(filepath.Join(t.TempDir(), "loaded"), bytes.NewReader(data)); !errors.Is(err, store.ErrCorrupt) {
 				t.Errorf("loaded: error %v", err)
 			}
 			wantJournal(t, target, 20)
@@ -421,7 +422,7 @@ func TestDamageIsNotSent(t *testing.T) {
 	defer s.Close()
 	s.ApplyBatch(journal(t, 1, 50))
 	flipValue(t, s.live.data)
-	if _, err := s.Copy(nil); !errors.Is(err, fsm.ErrCorrupt) {
+	if _, err := s.Copy(nil); !errors.Is(err, store.ErrCorrupt) {
 		t.Errorf("error %v", err)
 	}
 	if len(fatal) != 0 || !s.FoundDamage() {
@@ -441,7 +442,7 @@ func TestAStoreThatIsNotNamedIsNotRemovedForOneThatIsMissing(t *testing.T) {
 	s.ApplyBatch(journal(t, 1, 50))
 	check(t, s.Close())
 	check(t, os.Rename(s.storeDir(1), s.storeDir(3)))
-	if _, err := Open(dir, options(t)); !errors.Is(err, fsm.ErrCorrupt) {
+	if _, err := Open(dir, options(t)); !errors.Is(err, store.ErrCorrupt) {
 		t.Errorf("error %v", err)
 	}
 	if _, err := os.Stat(s.storeDir(3)); err != nil {

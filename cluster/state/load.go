@@ -7,6 +7,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/fsm/store"
 )
 
 // A backup becomes the state of a new cluster in two steps. `onced restore` calls Load for each node.
@@ -86,7 +87,7 @@ func (s *State) InitCluster(configuration raft.Configuration) error {
 // current. A new store has the fence 0, and Load leaves at least 1, in every release and for an empty backup too.
 func checkLoaded(installed uint64, meta *fsm.Meta) error {
 	if installed != foundingIndex || meta.Fence == 0 {
-		return fmt.Errorf("%w: the content that was restored is missing: put it back. Otherwise restore the backup again, into an empty directory, or, if the cluster has run since, see \"A disk is lost\" in docs/runbook.md", fsm.ErrCorrupt)
+		return fmt.Errorf("%w: the content that was restored is missing: put it back. Otherwise restore the backup again, into an empty directory, or, if the cluster has run since, see \"A disk is lost\" in docs/runbook.md", store.ErrCorrupt)
 	}
 	return nil
 }

@@ -9,7 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
-	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/fsm/store"
 )
 
 // loaded returns a directory with the loaded content of a state of 50 entries.
@@ -68,7 +68,7 @@ func index(t *testing.T, of func() (uint64, error)) uint64 {
 
 func TestStateWithoutLoadedContentIsNotFounded(t *testing.T) {
 	s := openState(t, filepath.Join(t.TempDir(), "state"))
-	if err := s.InitCluster(configuration); !errors.Is(err, fsm.ErrCorrupt) || !strings.Contains(err.Error(), "content that was restored is missing") {
+	if err := s.InitCluster(configuration); !errors.Is(err, store.ErrCorrupt) || !strings.Contains(err.Error(), "content that was restored is missing") {
 		t.Errorf("error %v", err)
 	}
 	wantApplied(t, s, 0)

@@ -12,7 +12,7 @@ import (
 
 var ErrLoading = errors.New("this node is still loading its keys")
 
-func (st *store) isLoaded() bool {
+func (st *openedStore) isLoaded() bool {
 	select {
 	case <-st.data.Loaded():
 		return true
@@ -25,7 +25,7 @@ func (st *store) isLoaded() bool {
 const loadTimeout = time.Second
 
 // awaitReadable returns ErrDamaged, ErrLoading after loadTimeout, or nil.
-func (st *store) awaitReadable() error {
+func (st *openedStore) awaitReadable() error {
 	switch {
 	case st.damaged:
 		return ErrDamaged

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/fsm/store"
 	"github.com/onced/onced/internal/tests/released"
 )
 
@@ -92,10 +92,10 @@ func TestTheStateOfEachReleaseOpensWhole(t *testing.T) {
 // The snapshot is from a node that keeps row files.
 func TestASnapshotOfTheReleaseIsInstalled(t *testing.T) {
 	was := released.DataOf(t, "0.1.0")
-	store := filepath.Join(was.Unpack(t), "state", "store-000001")
-	copied, _, err := inspect(Files(fsm.PebbleOptions{}), store, nil)
+	storeDir := filepath.Join(was.Unpack(t), "state", "store-000001")
+	copied, _, err := inspect(Files(store.PebbleOptions{}), storeDir, nil)
 	check(t, err)
-	sent, _, err := pack(store)
+	sent, _, err := pack(storeDir)
 	check(t, err)
 	content, err := io.ReadAll(sent)
 	check(t, errors.Join(err, sent.Close()))

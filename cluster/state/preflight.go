@@ -11,6 +11,7 @@ import (
 
 	"github.com/onced/onced/cluster/logstore"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/fsm/store"
 )
 
 // This file checks a state before Open, and changes nothing.
@@ -33,15 +34,15 @@ func ReadEnd(dir string, restored bool) (End, error) {
 	return End{meta.AppliedIndex, meta.AppliedTerm, c.Installed}, nil
 }
 
-func readMeta(store string) (meta *fsm.Meta, err error) {
-	if _, err := os.ReadDir(store); err != nil && !errors.Is(err, fs.ErrNotExist) {
+func readMeta(storeDir string) (meta *fsm.Meta, err error) {
+	if _, err := os.ReadDir(storeDir); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	if !hasFiles(store, fsm.ManifestMarker) {
+	if !hasFiles(storeDir, store.ManifestMarker) {
 		return new(fsm.Meta), nil // it opens as a new store
 	}
 	o := StoreOptions{ReadOnly: true, CacheBytes: 1 << 20, OnDamage: func(error) {}} // a read that needs damaged data fails
-	err = withMachine(defaultDisk(), store, o, func(_ Store, m *fsm.Machine) error {
+	err = withMachine(defaultDisk(), storeDir, o, func(_ Store, m *fsm.Machine) error {
 		meta = m.Meta()
 		return nil
 	})
@@ -65,29 +66,29 @@ func Preflight(dir, logDir string, log *slog.Logger) error {
 	if err != nil {
 		return nil // ReadEnd reports it
 	}
-	store := files.storeDir(c.Store)
-	damage := fsm.CheckManifest(store)
-	if damage == nil || !hasFiles(store, "*.sst") {
+	storeDir := files.storeDir(c.Store)
+	damage := store.CheckManifest(storeDir)
+	if damage == nil || !hasFiles(storeDir, "*.sst") {
 		return nil
 	}
-	hasMarker := hasFiles(store, fsm.ManifestMarker)
-	switch err := checkReplay(store, hasMarker, c.Installed, logDir); {
+	hasMarker := hasFiles(storeDir, store.ManifestMarker)
+	switch err := checkReplay(storeDir, hasMarker, c.Installed, logDir); {
 	case err == nil:
 		log.Warn("the store's list of files is incomplete, so its missing writes are replayed from the Raft log", "reason", damage)
 		return nil
-	case fsm.IsEnvironmental(err), errors.Is(err, fsm.ErrLaterRelease):
+	case store.IsEnvironmental(err), errors.Is(err, fsm.ErrLaterRelease):
 		return fmt.Errorf("open state %s: %w", dir, err)
 	default:
 		log.Error("the Raft log cannot restore the store", "error", err)
-		return fmt.Errorf("open state: %w: %w. Nothing was deleted: see \"A list of files is missing\" in docs/runbook.md", fsm.ErrCorrupt, damage)
+		return fmt.Errorf("open state: %w: %w. Nothing was deleted: see \"A list of files is missing\" in docs/runbook.md", store.ErrCorrupt, damage)
 	}
 }
 
 // checkReplay returns an error unless the log continues where the store would open. installed is as in current.
-func checkReplay(store string, hasMarker bool, installed uint64, logDir string) error {
+func checkReplay(storeDir string, hasMarker bool, installed uint64, logDir string) error {
 	var applied uint64
 	if hasMarker {
-		data, err := fsm.OpenDamaged(store)
+		data, err := store.OpenDamaged(storeDir)
 		if err != nil {
 			return err
 		}

@@ -14,7 +14,7 @@ import (
 	"github.com/cockroachdb/pebble/v2/vfs/errorfs"
 
 	"github.com/onced/onced/cluster/logstore"
-	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/fsm/store"
 )
 
 // logOf returns the directory of a log with these entries of journal.
@@ -76,7 +76,7 @@ func TestAStartDeletesOnlyTablesThatTheLogCanReplace(t *testing.T) {
 			err = Preflight(copied.dir, logOf(t, c.logBegins, 8), slog.New(slog.NewTextHandler(t.Output(), nil)))
 			if c.refusal == "" {
 				check(t, err)
-			} else if !errors.Is(err, fsm.ErrCorrupt) || !strings.Contains(err.Error(), c.refusal) {
+			} else if !errors.Is(err, store.ErrCorrupt) || !strings.Contains(err.Error(), c.refusal) {
 				t.Errorf("the error is %v, want %s", err, c.refusal)
 			}
 			if after := files(t, copied.storeDir(1)); after != before {
@@ -112,7 +112,7 @@ func TestNoCrashMakesAStartRefuse(t *testing.T) {
 		return nil
 	}))
 	for _, last := range []uint64{4, 8, 12} {
-		s, err := Open(origin.dir, Options{Disk: Files(fsm.PebbleOptions{FS: crashing})})
+		s, err := Open(origin.dir, Options{Disk: Files(store.PebbleOptions{FS: crashing})})
 		check(t, err)
 		for _, upTo := range []uint64{last - 2, last} {
 			s.ApplyBatch(journal(t, upTo-1, upTo))

@@ -1,6 +1,9 @@
 package state
 
-import "github.com/onced/onced/fsm"
+import (
+	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/fsm/store"
+)
 
 // The methods in this file read the state. Each calls the method of fsm.Machine with the same name,
 // which documents it.
@@ -23,7 +26,7 @@ func (s *State) Read[T any](f func(*fsm.Machine) (T, error)) (got T, err error) 
 }
 
 // fromLive returns what f returns for the live store, or zero once the state is closed.
-func (s *State) fromLive[T any](f func(*store) T) (got T) {
+func (s *State) fromLive[T any](f func(*openedStore) T) (got T) {
 	if live, err := s.acquire(); err == nil {
 		defer live.release()
 		got = f(live)
@@ -70,7 +73,7 @@ func (s *State) HashWithMeta() (sum [32]byte, meta *fsm.Meta, err error) {
 	if err := live.awaitReadable(); err != nil {
 		return sum, nil, err
 	}
-	if sum, meta, err = live.machine.HashWithMeta(); fsm.IsDamage(err) {
+	if sum, meta, err = live.machine.HashWithMeta(); store.IsDamage(err) {
 		s.report(live, err)
 	}
 	return sum, meta, err
@@ -78,7 +81,7 @@ func (s *State) HashWithMeta() (sum [32]byte, meta *fsm.Meta, err error) {
 
 // Meta is empty once the state is closed.
 func (s *State) Meta() *fsm.Meta {
-	if meta := s.fromLive(func(live *store) *fsm.Meta { return live.machine.Meta() }); meta != nil {
+	if meta := s.fromLive(func(live *openedStore) *fsm.Meta { return live.machine.Meta() }); meta != nil {
 		return meta
 	}
 	return new(fsm.Meta)
@@ -86,10 +89,10 @@ func (s *State) Meta() *fsm.Meta {
 
 // Authenticate returns nil once the state is closed.
 func (s *State) Authenticate(text string, now int64) *fsm.Token {
-	return s.fromLive(func(live *store) *fsm.Token { return live.machine.Authenticate(text, now) })
+	return s.fromLive(func(live *openedStore) *fsm.Token { return live.machine.Authenticate(text, now) })
 }
 
 // Tokens is empty once the state is closed.
 func (s *State) Tokens() []*fsm.Token {
-	return s.fromLive(func(live *store) []*fsm.Token { return live.machine.Tokens() })
+	return s.fromLive(func(live *openedStore) []*fsm.Token { return live.machine.Tokens() })
 }

@@ -17,6 +17,7 @@ import (
 
 	"github.com/onced/onced/cluster/logstore"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/fsm/store"
 )
 
 // Fork is a copy of the state of a stopped node. A backup changes the copy, and never the node's own files.
@@ -36,7 +37,7 @@ func NewFork(source, target, logDir string) (f *Fork, err error) {
 	}
 	f = &Fork{files: &State{dir: target, disk: defaultDisk()}, logDir: logDir}
 	f.current, err = f.files.readCurrent()
-	if stores, _ := fs.Glob(os.DirFS(target), storePrefix+"*"); fsm.IsDamage(err) && len(stores) == 1 { // CURRENT can only have named this one
+	if stores, _ := fs.Glob(os.DirFS(target), storePrefix+"*"); store.IsDamage(err) && len(stores) == 1 { // CURRENT can only have named this one
 		f.current = current{}
 		if _, err = fmt.Sscanf(stores[0], storePrefix+"%d", &f.current.Store); err == nil {
 			err = f.files.writeCurrent(f.current)
@@ -77,7 +78,7 @@ func copyFiles(source, target string) error {
 			return os.Link(path, into)
 		}
 		data, err := os.ReadFile(path)
-		if err != nil && !fsm.IsDamage(err) { // a file with a bad sector counts as truncated there
+		if err != nil && !store.IsDamage(err) { // a file with a bad sector counts as truncated there
 			return err
 		}
 		return os.WriteFile(into, data, 0o600)
@@ -104,7 +105,7 @@ func (f *Fork) readLog(ctx context.Context, meta *fsm.Meta, apply func(*raft.Log
 		}
 		return cmp.Or(apply(entry), ctx.Err())
 	})
-	if fsm.IsEnvironmental(f.LogDamage) {
+	if store.IsEnvironmental(f.LogDamage) {
 		return f.LogDamage
 	}
 	// No log replaces a store that came from a snapshot at entry 120. Even if it has entries 1 to 150, it is the
@@ -118,7 +119,7 @@ func (f *Fork) readLog(ctx context.Context, meta *fsm.Meta, apply func(*raft.Log
 // Salvage replaces the copy's damaged store by a new one. That has all that is readable, and the rest of
 // the log. fsm.Salvage says what becomes of the lost keys. After a call of onFatal, Salvage may never return.
 func (f *Fork) Salvage(ctx context.Context, onFatal func(error)) (loss fsm.Loss, err error) {
-	damaged, err := fsm.OpenDamaged(f.StoreDir())
+	damaged, err := store.OpenDamaged(f.StoreDir())
 	if err != nil {
 		return loss, err
 	}

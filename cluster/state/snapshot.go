@@ -12,6 +12,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/fsm/store"
 )
 
 // Raft takes snapshots so that it can delete old log entries. Here the state is on disk anyway, so
@@ -135,7 +136,7 @@ func (s *State) Open(id string) (*raft.SnapshotMeta, io.ReadCloser, error) {
 		return nil, nil, fmt.Errorf("open snapshot: there is none of id %q", id)
 	}
 	c, err := s.copyForNode()
-	if fsm.IsDamage(err) && s.opts.OnUnsendable != nil {
+	if store.IsDamage(err) && s.opts.OnUnsendable != nil {
 		s.opts.OnUnsendable()
 	}
 	if err != nil {
@@ -167,7 +168,7 @@ func (s *State) Copy(progress fsm.Progress) (Copy, error) {
 	}
 	dir := filepath.Join(s.dir, fmt.Sprintf("sending-%06d", s.lastNumber.Add(1)))
 	c, err := live.copyTo(s.disk, dir, s.checking(progress))
-	if fsm.IsDamage(err) {
+	if store.IsDamage(err) {
 		s.report(live, err) // the live store is damaged too: the copy has hard links to its files
 	}
 	if err != nil {
@@ -178,7 +179,7 @@ func (s *State) Copy(progress fsm.Progress) (Copy, error) {
 	return c, nil
 }
 
-func (st *store) copyTo(disk Disk, dir string, progress fsm.Progress) (c Copy, err error) {
+func (st *openedStore) copyTo(disk Disk, dir string, progress fsm.Progress) (c Copy, err error) {
 	if err := st.data.Checkpoint(dir); err != nil {
 		return c, err
 	}

@@ -75,9 +75,9 @@ type State struct {
 	// mu guards the next three fields, and is held only for moments. A reader does not hold it, but
 	// calls acquire, so that a snapshot can replace the store meanwhile.
 	mu        sync.RWMutex
-	live      *store // nil once closed
-	installed uint64 // index of the last installed snapshot
-	received  *sink  // the last snapshot that came from a leader
+	live      *openedStore // nil once closed
+	installed uint64       // index of the last installed snapshot
+	received  *sink        // the last snapshot that came from a leader
 
 	// applying is held while entries are applied, or a snapshot is installed.
 	applying sync.Mutex
@@ -103,8 +103,8 @@ type State struct {
 
 type position struct{ index, term uint64 }
 
-// store is an open store, with the state machine that reads and writes it.
-type store struct {
+// openedStore is an open store, with the state machine that reads and writes it.
+type openedStore struct {
 	number  uint64
 	data    Store
 	machine *fsm.Machine
@@ -150,12 +150,12 @@ func Open(dir string, o Options) (*State, error) {
 }
 
 // openStore opens a numbered store to be the live one.
-func (s *State) openStore(number uint64) (*store, error) {
+func (s *State) openStore(number uint64) (*openedStore, error) {
 	damaged, reported, err := s.readDamage(number)
 	if err != nil {
 		return nil, err
 	}
-	opened := &store{number: number, damaged: damaged}
+	opened := &openedStore{number: number, damaged: damaged}
 	opened.reported.Store(reported)
 	opened.data, opened.machine, err = openMachine(s.disk, s.storeDir(number), StoreOptions{
 		ReadOnly: damaged, Log: s.opts.Log, CacheBytes: s.opts.CacheBytes,
@@ -183,7 +183,7 @@ func openMachine(disk Disk, dir string, o StoreOptions) (Store, *fsm.Machine, er
 
 // acquire returns the live store. It stays open until its release is called, even
 // if a snapshot replaces it.
-func (s *State) acquire() (*store, error) {
+func (s *State) acquire() (*openedStore, error) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
 	if s.live == nil {
@@ -193,7 +193,7 @@ func (s *State) acquire() (*store, error) {
 	return s.live, nil
 }
 
-func (st *store) release() { st.users.Done() }
+func (st *openedStore) release() { st.users.Done() }
 
 // Applied returns the index of the last entry that raft has passed to the state machine. Raft does
 // not pass its own entries (no-ops, barriers). So two nodes with the same log may differ here until
@@ -337,10 +337,12 @@ func (s *State) failed() error {
 }
 
 // Size, Reclaim, Flushed and Compactions call the live Store, which documents them.
-func (s *State) Size() int64 { return s.fromLive(func(live *store) int64 { return live.data.Size() }) }
+func (s *State) Size() int64 {
+	return s.fromLive(func(live *openedStore) int64 { return live.data.Size() })
+}
 
 func (s *State) Reclaim(ctx context.Context, target int64, minShare float64) error {
-	return s.fromLive(func(live *store) error {
+	return s.fromLive(func(live *openedStore) error {
 		if live.damaged {
 			return nil
 		}
@@ -349,11 +351,11 @@ func (s *State) Reclaim(ctx context.Context, target int64, minShare float64) err
 }
 
 func (s *State) Flushed() uint64 {
-	return s.fromLive(func(live *store) uint64 { return live.data.Flushed() })
+	return s.fromLive(func(live *openedStore) uint64 { return live.data.Flushed() })
 }
 
 func (s *State) Compactions() int64 {
-	return s.fromLive(func(live *store) int64 { return live.data.Compactions() })
+	return s.fromLive(func(live *openedStore) int64 { return live.data.Compactions() })
 }
 
 // Installs returns how many snapshots of a leader were installed since Open.

@@ -15,6 +15,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/fsm/store"
 )
 
 // journal returns entries of a log that is always the same: entry 1 is a configuration,
@@ -78,7 +79,7 @@ func options(t *testing.T) Options {
 	return Options{
 		// The memtable is large, so that nothing is on disk before a sync. Generations, which are
 		// groups of keys, are small, so that there are several.
-		Disk:    Files(fsm.PebbleOptions{CacheBytes: 1 << 20, MemTableBytes: 4 << 20, GenerationKeys: 3}),
+		Disk:    Files(store.PebbleOptions{CacheBytes: 1 << 20, MemTableBytes: 4 << 20, GenerationKeys: 3}),
 		OnFatal: func(err error) { t.Errorf("fatal: %v", err) },
 	}
 }
@@ -469,7 +470,7 @@ func TestDirectoryThatLostAPartIsRefused(t *testing.T) {
 			s.ApplyBatch(journal(t, 1, 50))
 			check(t, s.Close())
 			damage(t, dir)
-			if _, err := Open(dir, options(t)); !errors.Is(err, fsm.ErrCorrupt) {
+			if _, err := Open(dir, options(t)); !errors.Is(err, store.ErrCorrupt) {
 				t.Errorf("error %v", err)
 			}
 			if _, err := os.Stat(s.storeDir(1)); err != nil {

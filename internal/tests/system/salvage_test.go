@@ -18,6 +18,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/fsm/store"
 	"github.com/onced/onced/internal/tests/eventually"
 )
 
@@ -283,11 +284,11 @@ func checkRestored(t *testing.T, backup, said string, writes []*acknowledged) {
 	_, _, err := operate(t, strings.NewReader(backup), "restore", "-", "--data-dir", dir)
 	orFatal(t, err)
 	storeDir := files(t, dir, "state", "store-*")[0]
-	orFatal(t, fsm.CheckTables(storeDir))
-	store, err := fsm.OpenPebble(storeDir, fsm.PebbleOptions{ReadOnly: true})
+	orFatal(t, store.CheckTables(storeDir))
+	db, err := store.OpenPebble(storeDir, store.PebbleOptions{ReadOnly: true})
 	orFatal(t, err)
-	defer store.Close()
-	m, err := fsm.Open(store)
+	defer db.Close()
+	m, err := fsm.Open(db)
 	orFatal(t, err)
 
 	number := func(pattern string, n uint64) uint64 {

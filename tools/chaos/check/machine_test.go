@@ -17,6 +17,7 @@ import (
 
 	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/fsm/store"
 	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/tools/chaos/history"
 )
@@ -83,7 +84,7 @@ func newReplicas(t *testing.T) *replicas {
 }
 
 func newMachine(t *testing.T) *fsm.Machine {
-	m, err := fsm.Open(fsm.NewMem())
+	m, err := fsm.Open(store.NewMem())
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/fsm/store"
 	keystore "github.com/onced/onced/fsm/store"
 )
 
@@ -17,11 +18,11 @@ import (
 // To read the whole store after each commit would take too long. But an entry can only become wrong in a batch
 // that writes the entry, its record, or a list that names the record. The keys are those of fsm/store.go.
 type dueCheck struct {
-	before  *fsm.Mem // the store as it was when the batch began
+	before  *store.Mem // the store as it was when the batch began
 	written []string
 }
 
-func (c *dueCheck) check(after *fsm.Mem) error {
+func (c *dueCheck) check(after *store.Mem) error {
 	for _, key := range c.written {
 		var records []string
 		switch key[0] {
@@ -39,8 +40,8 @@ func (c *dueCheck) check(after *fsm.Mem) error {
 			return errors.New("the simulation has no JWTs, so this check does not know their table")
 		}
 		for _, record := range records {
-			for _, store := range []*fsm.Mem{c.before, after} { // the entries at its old and its new deadline
-				at := stored[fsm.Record](store, record).GetExpiresAt()
+			for _, db := range []*store.Mem{c.before, after} { // the entries at its old and its new deadline
+				at := stored[fsm.Record](db, record).GetExpiresAt()
 				if err := c.checkEntry(after, string(binary.BigEndian.AppendUint64([]byte{'d'}, uint64(at)))+record); err != nil {
 					return err
 				}
@@ -50,7 +51,7 @@ func (c *dueCheck) check(after *fsm.Mem) error {
 	return nil
 }
 
-func (c *dueCheck) checkEntry(after *fsm.Mem, entry string) error {
+func (c *dueCheck) checkEntry(after *store.Mem, entry string) error {
 	if value, _ := after.Get([]byte(entry)); len(value) == 0 {
 		return nil
 	}
@@ -70,9 +71,9 @@ func (c *dueCheck) checkEntry(after *fsm.Mem, entry string) error {
 }
 
 // purchaseList returns the keys of the records in the list of a purchase.
-func purchaseList(store *fsm.Mem, key string) (records []string) {
+func purchaseList(db *store.Mem, key string) (records []string) {
 	namespace, _, _ := strings.Cut(key[1:], "\x00")
-	for _, request := range stored[fsm.SameRequests](store, key).GetRequests() {
+	for _, request := range stored[fsm.SameRequests](db, key).GetRequests() {
 		records = append(records, "r"+namespace+"\x00"+request.Key)
 	}
 	return records
@@ -82,8 +83,8 @@ func purchaseList(store *fsm.Mem, key string) (records []string) {
 func stored[T any, Message interface {
 	*T
 	UnmarshalVT([]byte) error
-}](store *fsm.Mem, key string) Message {
-	value, _ := store.Get([]byte(key))
+}](db *store.Mem, key string) Message {
+	value, _ := db.Get([]byte(key))
 	if value == nil {
 		return nil
 	}

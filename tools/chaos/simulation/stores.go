@@ -16,6 +16,7 @@ import (
 
 	"github.com/onced/onced/cluster/state"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/fsm/store"
 )
 
 // stores implements state.Disk on a simulated disk. It keeps each key-value store twice: live,
@@ -84,8 +85,8 @@ func (s stores) Open(path string, _ state.StoreOptions) (state.Store, error) {
 	defer s.mu.Unlock()
 	st := s.stores[path]
 	if st == nil {
-		m := fsm.NewMem()
-		st = &store{live: m, durable: m.Copy()}
+		m := store.NewMem()
+		st = &diskStore{live: m, durable: m.Copy()}
 		s.stores[path] = st
 	}
 	loaded := make(chan struct{})
@@ -100,9 +101,9 @@ func (s stores) Open(path string, _ state.StoreOptions) (state.Store, error) {
 
 // openStore is a process's handle on the live copy of a store.
 type openStore struct {
-	*fsm.Mem
+	*store.Mem
 	disk    *disk
-	store   *store
+	store   *diskStore
 	loaded  chan struct{} // closed when the simulated time to load its keys has passed
 	violate func(format string, args ...any)
 }
@@ -153,13 +154,13 @@ func (b *batch) Commit() error {
 	return nil
 }
 
-func (s *store) flush() { s.makeDurable(s.copy()) }
+func (s *diskStore) flush() { s.makeDurable(s.copy()) }
 
 // copy returns a copy of live, and the number of commits that it contains.
-func (s *store) copy() (*fsm.Mem, int) { return s.live.Copy(), s.commits }
+func (s *diskStore) copy() (*store.Mem, int) { return s.live.Copy(), s.commits }
 
 // makeDurable makes a copy durable, unless a newer one already is: two writes may overlap.
-func (s *store) makeDurable(m *fsm.Mem, commits int) {
+func (s *diskStore) makeDurable(m *store.Mem, commits int) {
 	if commits > s.durableCommits {
 		s.durable, s.durableCommits = m, commits
 	}
@@ -188,7 +189,7 @@ func (o *openStore) Checkpoint(path string) error {
 	if o.disk.stores[path] != nil {
 		return fmt.Errorf("checkpoint %s: it exists", path)
 	}
-	o.disk.stores[path] = &store{live: o.store.durable.Copy(), durable: o.store.durable.Copy()}
+	o.disk.stores[path] = &diskStore{live: o.store.durable.Copy(), durable: o.store.durable.Copy()}
 	return nil
 }
 
@@ -268,7 +269,7 @@ func (s stores) Unpack(r io.Reader, path string) error {
 		return errDamaged
 	}
 	b = b[:len(b)-8]
-	m := fsm.NewMem()
+	m := store.NewMem()
 	into := m.Batch()
 	// field cuts the next key or value off b. If b is damaged, it sets err.
 	field := func() (f []byte) {
@@ -294,6 +295,6 @@ func (s stores) Unpack(r io.Reader, path string) error {
 	s.awaitWrite()
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.stores[path] = &store{live: m, durable: m.Copy()}
+	s.stores[path] = &diskStore{live: m, durable: m.Copy()}
 	return nil
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/onced/onced/cluster/peer"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/fsm/store"
 )
 
 const (
@@ -29,19 +30,19 @@ const (
 // continues from there: at once for the same number of keys, after an interrupt, or to add more keys.
 func (l *largeCommand) fillNode(ctx context.Context, dir string, to streams) (err error) {
 	workDir := filepath.Join(l.Data, fmt.Sprintf("%s-%d-bytes-%d-expiring", l.Kind, l.ResponseBytes, l.Expiring))
-	store, err := fsm.OpenPebble(workDir, fsm.PebbleOptions{CacheBytes: 512 << 20})
+	db, err := store.OpenPebble(workDir, store.PebbleOptions{CacheBytes: 512 << 20})
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, store.Sync(), store.Close()) }()
-	m, err := fsm.Open(store)
+	defer func() { err = errors.Join(err, db.Sync(), db.Close()) }()
+	m, err := fsm.Open(db)
 	if err != nil {
 		return err
 	}
 	if has := filled(m); has > l.Expiring+l.Keys {
 		return fmt.Errorf("%s has %d keys already: name another directory", workDir, has-l.Expiring)
 	}
-	if err := errors.Join(l.fill(ctx, m, to), store.Sync()); err != nil {
+	if err := errors.Join(l.fill(ctx, m, to), db.Sync()); err != nil {
 		return err
 	}
 	if err := awaitRest(ctx, workDir, l.Duration/2); err != nil {
@@ -52,7 +53,7 @@ func (l *largeCommand) fillNode(ctx context.Context, dir string, to streams) (er
 		// in this order: Reseat forgets the log and the cluster that fill made up. Checkpoint links
 		// the store's files into store-000001. CURRENT names that store as the live one.
 		// There is no backup to take a seed from, so the seed is a constant.
-		return sha256.Sum256(nil), errors.Join(m.Reseat(), os.Mkdir(state, 0o700), store.Checkpoint(filepath.Join(state, "store-000001")),
+		return sha256.Sum256(nil), errors.Join(m.Reseat(), os.Mkdir(state, 0o700), db.Checkpoint(filepath.Join(state, "store-000001")),
 			os.WriteFile(filepath.Join(state, "CURRENT"), []byte(`{"store":1,"installed":1}`), 0o600))
 	})
 }
