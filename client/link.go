@@ -60,7 +60,7 @@ func (c *Client) sendOnLink(ctx context.Context, n *node, q *request, token stri
 	}
 	l.used.Store(true)
 	n.addresses.Refresh(l.host)
-	a, err := open.Do(ctx, link.Request{Failover: len(c.nodes) > 1, Body: q.body})
+	received, err := open.Do(ctx, link.Request{Failover: len(c.nodes) > 1, Body: q.body})
 	if errors.Is(err, link.ErrUnsent) {
 		return nil, nil
 	}
@@ -72,14 +72,14 @@ func (c *Client) sendOnLink(ctx context.Context, n *node, q *request, token stri
 	}
 	n.heard()
 	l.cancelledAt.Store(nil)
-	q.cutOff = a.CutOff
+	q.cutOff = received.CutOff
 	var header http.Header
-	if replayed, retryAfter, _ := strings.Cut(a.Headers, "\n"); replayed != "" || retryAfter != "" { // as in api/link.go
+	if replayed, retryAfter, _ := strings.Cut(received.Headers, "\n"); replayed != "" || retryAfter != "" { // as in api/link.go
 		header = http.Header{protocol.ReplayedHeader: {replayed}, "Retry-After": {retryAfter}}
 	}
-	response, failed := c.responseOf(a.Status, header, a.Body)
+	response, failed := c.responseOf(received.Status, header, received.Body)
 	// The address may lead to several nodes, so a new connection may do better. But handshakes would add to an overload.
-	if a.Status == http.StatusServiceUnavailable && !failed.isOverload() {
+	if received.Status == http.StatusServiceUnavailable && !failed.isOverload() {
 		n.retireLink(l)
 	}
 	return response, failed

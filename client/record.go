@@ -222,14 +222,14 @@ func notKept(status int) *Response {
 // problem response-not-kept: by notKept with status 500, and by clients up to release 0.3.0 with 410.
 // replay turns such a problem back into the original status, with a dropped body.
 func (r *ClaimResult) replay() *protocol.Response {
-	response := r.Record.Response
-	a := &protocol.Response{Status: response.Status, Header: response.Header, Body: response.Body, Dropped: response.BodyDropped, Digest: response.Digest, Left: r.Remaining, Replayed: r.replayed}
-	mayBeNotKept := (a.Status == http.StatusGone || a.Status == http.StatusInternalServerError) && a.Header.Get("Content-Type") == protocol.ProblemMedia
+	recorded := r.Record.Response
+	response := &protocol.Response{Status: recorded.Status, Header: recorded.Header, Body: recorded.Body, Dropped: recorded.BodyDropped, Digest: recorded.Digest, Left: r.Remaining, Replayed: r.replayed}
+	mayBeNotKept := (response.Status == http.StatusGone || response.Status == http.StatusInternalServerError) && response.Header.Get("Content-Type") == protocol.ProblemMedia
 	var body problemBody
-	if mayBeNotKept && json.Unmarshal(a.Body, &body) == nil && body.Code() == ErrResponseNotKept {
-		a.Status, a.Dropped, a.Digest = body.OriginalStatus, true, body.OriginalDigest
+	if mayBeNotKept && json.Unmarshal(response.Body, &body) == nil && body.Code() == ErrResponseNotKept {
+		response.Status, response.Dropped, response.Digest = body.OriginalStatus, true, body.OriginalDigest
 	}
-	return a
+	return response
 }
 
 // replayOf returns the recorded response of a completed or cancelled record that Get has returned.

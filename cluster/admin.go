@@ -155,19 +155,19 @@ func adminResponseOf(err error) adminResponse {
 	return adminResponse{Kind: "internal", Text: err.Error()}
 }
 
-func (a adminResponse) err() error {
+func (r adminResponse) err() error {
 	switch {
-	case len(a.Confirm) > 0:
-		return &unconfirmed{a.Confirm}
-	case a.Kind == "":
+	case len(r.Confirm) > 0:
+		return &unconfirmed{r.Confirm}
+	case r.Kind == "":
 		return nil
-	case a.Lost:
+	case r.Lost:
 		return errLeaderLost
 	}
-	if target, ok := adminKinds[a.Kind]; ok {
-		return fmt.Errorf("%w: %s", target, strings.TrimPrefix(a.Text, target.Error()+": "))
+	if target, ok := adminKinds[r.Kind]; ok {
+		return fmt.Errorf("%w: %s", target, strings.TrimPrefix(r.Text, target.Error()+": "))
 	}
-	return errors.New(a.Text)
+	return errors.New(r.Text)
 }
 
 // runOnLeader sends req to the leader, and waits for one if there is none. If the leader is lost

@@ -21,24 +21,24 @@ import (
 // large to keep, the result has Dropped set, and its digest if the record has one.
 // After a replay, the record shares a large body with the result (plainShared).
 func ResponseOf(o *fsm.Outcome) (*protocol.Response, error) {
-	response := o.Record.GetResponse()
-	a := Retention(o)
-	a.Status, a.Header, a.Dropped = int(response.GetStatus()), make(http.Header, len(response.GetHeaders())), response.GetBodyDropped()
-	for _, kept := range response.GetHeaders() {
-		a.Header[kept.Name] = append(a.Header[kept.Name], kept.Value)
+	recorded := o.Record.GetResponse()
+	response := Retention(o)
+	response.Status, response.Header, response.Dropped = int(recorded.GetStatus()), make(http.Header, len(recorded.GetHeaders())), recorded.GetBodyDropped()
+	for _, kept := range recorded.GetHeaders() {
+		response.Header[kept.Name] = append(response.Header[kept.Name], kept.Value)
 	}
-	if a.Dropped {
-		a.Digest = hex.EncodeToString(response.GetDigest())
-		return a, nil
+	if response.Dropped {
+		response.Digest = hex.EncodeToString(recorded.GetDigest())
+		return response, nil
 	}
 	var err error
-	if a.Body, err = plainShared(response); err != nil {
+	if response.Body, err = plainShared(recorded); err != nil {
 		return nil, fmt.Errorf("read recorded response: %w", err)
 	}
-	if a.Replayed && len(a.Body) > jsonbody.SmallBody { // the caller may keep the record, which would hold a copy of its own
-		response.Body, response.Encoding = a.Body, fsm.BodyEncoding_IDENTITY
+	if response.Replayed && len(response.Body) > jsonbody.SmallBody { // the caller may keep the record, which would hold a copy of its own
+		recorded.Body, recorded.Encoding = response.Body, fsm.BodyEncoding_IDENTITY
 	}
-	return a, nil
+	return response, nil
 }
 
 // ForResponse returns only those fields of r that ResponseOf reads. A gateway needs no others for a replay.

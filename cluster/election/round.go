@@ -89,20 +89,20 @@ func (e *Election) endRound(now time.Time) {
 }
 
 // count takes a voter's response.
-func (e *Election) count(now time.Time, a Responded) {
-	if e.round == nil || a.Round != e.rounds {
+func (e *Election) count(now time.Time, response Responded) {
+	if e.round == nil || response.Round != e.rounds {
 		return
 	}
 	r := e.round
-	at := slices.IndexFunc(r.missing, func(other voter) bool { return other.id == a.From })
+	at := slices.IndexFunc(r.missing, func(other voter) bool { return other.id == response.From })
 	switch {
 	case at < 0: // no response of this voter is missing
-	case a.PreVote == Better:
+	case response.PreVote == Better:
 		e.endRound(now)
-	case a.PreVote == Granted:
+	case response.PreVote == Granted:
 		r.missing = slices.Delete(r.missing, at, at+1)
 	default:
-		r.missing[at] = voter{id: a.From, askAt: now.Add(askInterval)}
+		r.missing[at] = voter{id: response.From, askAt: now.Add(askInterval)}
 	}
 }
 

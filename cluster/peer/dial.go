@@ -145,8 +145,8 @@ func (t *Transport) introduce(ctx context.Context, c *conn, why purpose, want no
 	return nil
 }
 
-func (a response) refusal() *Refusal {
-	return &Refusal{Code: a.Code, Reason: a.Reason, By: a.ID}
+func (res response) refusal() *Refusal {
+	return &Refusal{Code: res.Code, Reason: res.Reason, By: res.ID}
 }
 
 // logRefused logs err if peer has refused this node. It logs nothing if peer cannot be reached.

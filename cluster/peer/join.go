@@ -57,12 +57,12 @@ func (t *Transport) Admit(ctx context.Context, addr string, clusterID []byte, no
 	if err := writeMessage(c, r); err != nil {
 		return err
 	}
-	a, err := readResponse(c)
+	res, err := readResponse(c)
 	if err != nil {
 		return fmt.Errorf("wait for the response: %w", err)
 	}
-	if a.Code != accepted {
-		return a.refusal()
+	if res.Code != accepted {
+		return res.refusal()
 	}
 	return nil
 }

@@ -108,8 +108,8 @@ func readPreface(r io.Reader) (p preface, err error) {
 	return p, nil
 }
 
-func (a response) encode() []byte {
-	return frame([]byte{byte(a.Code)}, withLength(a.ID), a.Incarnation[:], []byte(oneLine(a.Reason)))
+func (res response) encode() []byte {
+	return frame([]byte{byte(res.Code)}, withLength(res.ID), res.Incarnation[:], []byte(oneLine(res.Reason)))
 }
 
 // oneLine makes a reason printable, and cuts it to maxReason bytes. It may quote errors of any
@@ -124,25 +124,25 @@ func oneLine(reason string) string {
 	return reason[:min(len(reason), maxReason)]
 }
 
-func readResponse(r io.Reader) (a response, err error) {
+func readResponse(r io.Reader) (res response, err error) {
 	b, err := readFrame(r)
 	if err != nil {
 		return response{}, err
 	}
 	c := cursor{rest: b}
-	a.Code = Code(c.byte())
-	a.ID = c.string()
-	a.Incarnation = c.tag()
-	a.Reason = string(c.rest)
+	res.Code = Code(c.byte())
+	res.ID = c.string()
+	res.Incarnation = c.tag()
+	res.Reason = string(c.rest)
 	switch {
-	case c.short || len(a.Reason) > maxReason:
+	case c.short || len(res.Reason) > maxReason:
 		return response{}, errors.New("response has the wrong length")
-	case !limits.IsName(a.ID) || a.Incarnation == tag{}:
+	case !limits.IsName(res.ID) || res.Incarnation == tag{}:
 		return response{}, errors.New("response does not say who sent it")
-	case a.Reason != oneLine(a.Reason): // it will be logged, and the acceptor must not control the log
+	case res.Reason != oneLine(res.Reason): // it will be logged, and the acceptor must not control the log
 		return response{}, errors.New("response has a reason that is not text")
 	}
-	return a, nil
+	return res, nil
 }
 
 const frameHeader = len(magic) + 1 + 2

@@ -72,11 +72,11 @@ func (t *check) send(ctx context.Context, method string, at *url.URL, what Reque
 
 // ask asks the service what became of the attempt with this fence.
 func (t *check) ask(ctx context.Context, fence int) (*serviceResponse, error) {
-	a, err := t.send(ctx, http.MethodPost, t.OutcomeURL, Request{Header: t.OutcomeHeader}, fence)
+	response, err := t.send(ctx, http.MethodPost, t.OutcomeURL, Request{Header: t.OutcomeHeader}, fence)
 	if err != nil {
 		return nil, err
 	}
-	return a, t.checkUsable(a, fence)
+	return response, t.checkUsable(response, fence)
 }
 
 // askUntilKnown repeats the outcome check, as the gateway does, until it reports the outcome of the
@@ -84,16 +84,16 @@ func (t *check) ask(ctx context.Context, fence int) (*serviceResponse, error) {
 func (t *check) askUntilKnown(ctx context.Context, request string) (*serviceResponse, error) {
 	end := time.Now().Add(t.Wait)
 	for pause := 100 * time.Millisecond; ; pause = min(2*pause, 2*time.Second) {
-		a, err := t.send(ctx, http.MethodPost, t.OutcomeURL, Request{Header: t.OutcomeHeader}, firstFence)
+		response, err := t.send(ctx, http.MethodPost, t.OutcomeURL, Request{Header: t.OutcomeHeader}, firstFence)
 		if err != nil {
 			return nil, err
 		}
-		if a.status < http.StatusInternalServerError {
-			if err := t.checkUsable(a, firstFence); err != nil {
+		if response.status < http.StatusInternalServerError {
+			if err := t.checkUsable(response, firstFence); err != nil {
 				return nil, err
 			}
-			if _, known := protocol.OutcomeStatus(a.outcome); known || a.outcome == "none" {
-				return a, nil
+			if _, known := protocol.OutcomeStatus(response.outcome); known || response.outcome == "none" {
+				return response, nil
 			}
 		}
 		if !time.Now().Before(end) {
@@ -102,25 +102,25 @@ func (t *check) askUntilKnown(ctx context.Context, request string) (*serviceResp
   the outcome check does not charge and book when the row is begun
   charge or book needs the session, the user or the body, which an outcome check does not have: put them into the input
   the test request fails every time, and not only once
-  the service needs longer: raise --wait`, request, t.Wait, a.status, a.outcome, excerpt(a.body, 0))
+  the service needs longer: raise --wait`, request, t.Wait, response.status, response.outcome, excerpt(response.body, 0))
 		}
 		holder.Sleep(ctx, min(pause, time.Until(end)))
 	}
 }
 
 // checkUsable returns an error if the gateway would ignore this response to an outcome check.
-func (t *check) checkUsable(a *serviceResponse, fence int) error {
-	switch exactPath := protocol.SlashRedirect(t.OutcomeURL.Path, a.status, a.header); {
+func (t *check) checkUsable(response *serviceResponse, fence int) error {
+	switch exactPath := protocol.SlashRedirect(t.OutcomeURL.Path, response.status, response.header); {
 	case exactPath != "":
 		return fmt.Errorf("the service redirects the outcome check to a path that differs only by a trailing slash: use %s, here and in the route's settle", exactPath)
-	case httpserver.Refused(a.status):
-		return fmt.Errorf("the service responded to the outcome check with %d: the gateway does not send the client's token in outcome checks. Allow POST %s without a token, or verify a shared secret there and pass it with --settle-header and --settle-header-file", a.status, t.OutcomeURL.Path)
-	case a.status == http.StatusBadRequest, a.status/100 == 3:
-		return fmt.Errorf("the service responded to the outcome check with %d, not 200. %s", a.status, repeatHint)
-	case a.status != http.StatusOK:
-		return fmt.Errorf("the service responded to the outcome check with %d: respond to POST %s with 200 whatever the outcome is, and pass the URL of the service, not of its gateway. Other statuses are ignored, because a proxy in front of the service could have sent them", a.status, t.OutcomeURL.Path)
+	case httpserver.Refused(response.status):
+		return fmt.Errorf("the service responded to the outcome check with %d: the gateway does not send the client's token in outcome checks. Allow POST %s without a token, or verify a shared secret there and pass it with --settle-header and --settle-header-file", response.status, t.OutcomeURL.Path)
+	case response.status == http.StatusBadRequest, response.status/100 == 3:
+		return fmt.Errorf("the service responded to the outcome check with %d, not 200. %s", response.status, repeatHint)
+	case response.status != http.StatusOK:
+		return fmt.Errorf("the service responded to the outcome check with %d: respond to POST %s with 200 whatever the outcome is, and pass the URL of the service, not of its gateway. Other statuses are ignored, because a proxy in front of the service could have sent them", response.status, t.OutcomeURL.Path)
 	}
-	if got := strings.Join(a.header.Values(protocol.FenceHeader), ", "); got != strconv.Itoa(fence) {
+	if got := strings.Join(response.header.Values(protocol.FenceHeader), ", "); got != strconv.Itoa(fence) {
 		return fmt.Errorf("the response to the outcome check has Onced-Fence %q, and not %q: copy that header from the outcome check. It proves that the response belongs to this check, and did not come from a catch-all page or a cache", got, strconv.Itoa(fence))
 	}
 	return nil
@@ -130,25 +130,25 @@ func (t *check) checkUsable(a *serviceResponse, fence int) error {
 func (t *check) run(ctx context.Context, what Request, fence int) (*serviceResponse, error) {
 	what.Header = what.Header.Clone()
 	what.Header.Set(protocol.KeyHeader, "settle-check-"+t.Operation)
-	a, err := t.send(ctx, t.Method, t.RequestURL, what, fence)
-	if err == nil && httpserver.Refused(a.status) {
-		return nil, fmt.Errorf("the service responded to %s %s with %d: %w. Use --header to pass a token that stays valid for the whole check", t.Method, t.RequestURL.Path, a.status, errCredential)
+	response, err := t.send(ctx, t.Method, t.RequestURL, what, fence)
+	if err == nil && httpserver.Refused(response.status) {
+		return nil, fmt.Errorf("the service responded to %s %s with %d: %w. Use --header to pass a token that stays valid for the whole check", t.Method, t.RequestURL.Path, response.status, errCredential)
 	}
-	return a, err
+	return response, err
 }
 
 // keyIsFree reports whether the key is free after this response, so that a retry runs.
-func (t *check) keyIsFree(a *serviceResponse) bool {
-	if a.marked { // the route's lists of statuses do not apply
-		return protocol.Decide(protocol.Facts{Settles: true, Status: a.status, Header: a.header}) == protocol.Release
+func (t *check) keyIsFree(response *serviceResponse) bool {
+	if response.marked { // the route's lists of statuses do not apply
+		return protocol.Decide(protocol.Facts{Settles: true, Status: response.status, Header: response.header}) == protocol.Release
 	}
-	return protocol.ResponseRules{NotRecorded: t.NotRecorded}.MeaningOf(a.status, a.header) == protocol.NothingDone
+	return protocol.ResponseRules{NotRecorded: t.NotRecorded}.MeaningOf(response.status, response.header) == protocol.NothingDone
 }
 
 // isFinal reports whether a gateway may record an error without an outcome check. It does not if, for
 // example, an error handler has turned the ledger's 408 into a 400.
-func (t *check) isFinal(a *serviceResponse) bool {
-	facts := protocol.Facts{Settles: true, Status: a.status, Header: a.header, Probe: protocol.ProbeUnmarked}
+func (t *check) isFinal(response *serviceResponse) bool {
+	facts := protocol.Facts{Settles: true, Status: response.status, Header: response.header, Probe: protocol.ProbeUnmarked}
 	if t.marks {
 		facts.Probe = protocol.ProbeMarked
 	}

@@ -32,63 +32,63 @@ const (
 var byteaAsText = regexp.MustCompile(`^\\x([0-9a-f]{2})*$`)
 
 func (t *check) askAboutUnseen(ctx context.Context) (string, error) {
-	a, err := t.ask(ctx, firstFence)
+	response, err := t.ask(ctx, firstFence)
 	if err != nil {
 		return "", err
 	}
-	if got := a.outcome; got != "none" {
+	if got := response.outcome; got != "none" {
 		return "", fmt.Errorf("for an operation that it has never seen, the service reported Onced-Outcome %q: store the check's Onced-Fence, reject later attempts with that or a lower fencing token, and then report none. Otherwise the key stays blocked", got)
 	}
-	t.marks = a.marked
+	t.marks = response.marked
 	return "ok: for an operation that it has never seen, the service reports that nothing was done", nil
 }
 
 func (t *check) sendLateAttempt(ctx context.Context) (string, error) {
-	a, err := t.run(ctx, t.Request, firstFence)
+	response, err := t.run(ctx, t.Request, firstFence)
 	switch {
 	case err != nil:
 		return "", err
-	case a.status < http.StatusBadRequest:
-		return "", fmt.Errorf("the service reported that nothing was done, and then executed the delayed attempt (%d), so the work would be done twice. Before the work, read the fencing token that the outcome check stored for the operation, and reject every Onced-Fence up to that value. %s", a.status, repeatHint)
-	case !t.keyIsFree(a):
-		return "", fmt.Errorf("the delayed attempt was rejected with %d, which the gateway records as the final response: reject it with 503 and Retry-After, so that a retry runs. If the test request itself is invalid, correct --path, --body and --header", a.status)
+	case response.status < http.StatusBadRequest:
+		return "", fmt.Errorf("the service reported that nothing was done, and then executed the delayed attempt (%d), so the work would be done twice. Before the work, read the fencing token that the outcome check stored for the operation, and reject every Onced-Fence up to that value. %s", response.status, repeatHint)
+	case !t.keyIsFree(response):
+		return "", fmt.Errorf("the delayed attempt was rejected with %d, which the gateway records as the final response: reject it with 503 and Retry-After, so that a retry runs. If the test request itself is invalid, correct --path, --body and --header", response.status)
 	}
-	return fmt.Sprintf("ok: the delayed attempt is rejected with a status that releases the key (%d)", a.status), nil
+	return fmt.Sprintf("ok: the delayed attempt is rejected with a status that releases the key (%d)", response.status), nil
 }
 
 func (t *check) sendNextAttempt(ctx context.Context) (string, error) {
-	a, err := t.run(ctx, t.Request, nextFence)
+	response, err := t.run(ctx, t.Request, nextFence)
 	switch {
 	case err != nil:
 		return "", err
-	case t.keyIsFree(a):
-		return "", fmt.Errorf("the next attempt, with a higher Onced-Fence, is rejected too (%d), so the request would never run. Reject only fencing tokens up to the one in the outcome check", a.status)
-	case a.status >= http.StatusBadRequest:
-		return "", fmt.Errorf("the next attempt failed with %d: pass a request that succeeds, with --path, --body and --header", a.status)
-	case byteaAsText.Match(a.body):
-		return "", fmt.Errorf("the next attempt got the body %s, which is PostgreSQL's hex form of bytea: decode the ledger's column body before you send it", excerpt(a.body, 0))
+	case t.keyIsFree(response):
+		return "", fmt.Errorf("the next attempt, with a higher Onced-Fence, is rejected too (%d), so the request would never run. Reject only fencing tokens up to the one in the outcome check", response.status)
+	case response.status >= http.StatusBadRequest:
+		return "", fmt.Errorf("the next attempt failed with %d: pass a request that succeeds, with --path, --body and --header", response.status)
+	case byteaAsText.Match(response.body):
+		return "", fmt.Errorf("the next attempt got the body %s, which is PostgreSQL's hex form of bytea: decode the ledger's column body before you send it", excerpt(response.body, 0))
 	}
-	t.ran, t.ranAs = a, t.Operation
+	t.ran, t.ranAs = response, t.Operation
 	t.expect("one")
-	return fmt.Sprintf("ok: the next attempt runs (%d), with the body %s", a.status, excerpt(a.body, 0)), nil
+	return fmt.Sprintf("ok: the next attempt runs (%d), with the body %s", response.status, excerpt(response.body, 0)), nil
 }
 
 func (t *check) askAboutFinished(ctx context.Context) (string, error) {
-	a, err := t.ask(ctx, nextFence)
+	response, err := t.ask(ctx, nextFence)
 	if err != nil {
 		return "", err
 	}
-	t.askTook = a.took
-	switch got, want := a.outcome, strconv.Itoa(t.ran.status); {
+	t.askTook = response.took
+	switch got, want := response.outcome, strconv.Itoa(t.ran.status); {
 	case got == "none":
 		return "", errors.New("for the completed attempt, the service reports that nothing was done, so the work would be done twice. Store the operation in the same transaction as the work. " + repeatHint)
 	case got != want:
 		return "", fmt.Errorf("for the completed attempt, the service reported Onced-Outcome %q, and not %q: store the response status together with the work, or the key stays blocked", got, want)
-	case !bytes.Equal(a.body, t.ran.body):
-		request, checked := excerpts(t.ran.body, a.body)
+	case !bytes.Equal(response.body, t.ran.body):
+		request, checked := excerpts(t.ran.body, response.body)
 		return "", fmt.Errorf("for the completed attempt, the outcome check returned a different body than the original response. Store the response as bytes and return exactly those, because retries receive them:\n  original response: %s\n  outcome check:     %s", request, checked)
-	case a.header.Get("Content-Type") != t.ran.header.Get("Content-Type"):
-		return "", fmt.Errorf("for the completed attempt, the outcome check returned Content-Type %q, and not %q: return the headers of the original response", a.header.Get("Content-Type"), t.ran.header.Get("Content-Type"))
+	case response.header.Get("Content-Type") != t.ran.header.Get("Content-Type"):
+		return "", fmt.Errorf("for the completed attempt, the outcome check returned Content-Type %q, and not %q: return the headers of the original response", response.header.Get("Content-Type"), t.ran.header.Get("Content-Type"))
 	}
 	return "ok: for the completed attempt, the outcome check returns the original response", nil
 }
@@ -133,12 +133,12 @@ func (t *check) askWhileRunning(ctx context.Context) (string, error) {
 		case <-ended:
 		}
 		asked := time.Now()
-		a, err := t.ask(ctx, firstFence)
+		response, err := t.ask(ctx, firstFence)
 		<-ended
 		switch {
 		case err != nil || failed != nil:
 			return "", cmp.Or(failed, err)
-		case a.outcome == "none" && !t.keyIsFree(ran):
+		case response.outcome == "none" && !t.keyIsFree(ran):
 			return "", fmt.Errorf("for a request that had been in flight for %v, the service reported that nothing was done, and then completed that request with %d: if the service crashes at such a moment, the work is done twice. Commit the operation as begun before the work starts", asked.Sub(sent).Round(time.Millisecond), ran.status)
 		case ran.status >= http.StatusBadRequest && !t.keyIsFree(ran):
 			t.expect("at most one")
@@ -151,7 +151,7 @@ func (t *check) askWhileRunning(ctx context.Context) (string, error) {
 		}
 		// Did the outcome check arrive during the work? "pending" proves it. Some services hold the outcome check
 		// until the work ends instead. Then the proof is that the request ended well after it was asked.
-		if a.outcome == "pending" || ran.at.Sub(asked) > t.askTook+clearlyLater {
+		if response.outcome == "pending" || ran.at.Sub(asked) > t.askTook+clearlyLater {
 			askedDuringWork++
 		}
 	}
@@ -178,14 +178,14 @@ func (t *check) askAfterHangUp(ctx context.Context) (string, error) {
 	case errors.Is(err, errCredential), cut.Err() == nil: // it failed before the hang-up
 		return "", err
 	}
-	a, err := t.askUntilKnown(ctx, "a request whose connection was closed mid-flight")
+	response, err := t.askUntilKnown(ctx, "a request whose connection was closed mid-flight")
 	if err != nil {
 		return "", err
 	}
-	if a.outcome == "none" {
+	if response.outcome == "none" {
 		return "warning: after a request's connection was closed mid-flight, the service reports that nothing was done. That is correct only if all of the work was rolled back: if a card was charged, it is charged again", nil
 	}
-	return fmt.Sprintf("ok: after a request's connection was closed mid-flight, the service reports its outcome (%s)", a.outcome), nil
+	return fmt.Sprintf("ok: after a request's connection was closed mid-flight, the service reports its outcome (%s)", response.outcome), nil
 }
 
 // askAfterFailure drives a request that did its work and then failed to its end. That is how a service
@@ -210,19 +210,19 @@ func (t *check) askAfterFailure(ctx context.Context) (string, error) {
 		return "", fmt.Errorf("the request of --failing-body and --failing-header got the final status %d. If it has charged the card, the customer takes that for a decline, and pays again: respond with 408 after any error of the payment provider that is not a definite refusal. If the card was really declined, pass a request that does the work and then fails", ran.status)
 	}
 	request := fmt.Sprintf("a request that did its work and then failed (%d)", ran.status)
-	a, err := t.askUntilKnown(ctx, request)
+	response, err := t.askUntilKnown(ctx, request)
 	if err != nil {
 		return "", err
 	}
-	if a.outcome == "none" {
+	if response.outcome == "none" {
 		return "", fmt.Errorf("for %s, the service reports that nothing was done, so the work would be done twice. Commit the operation as begun before the work starts", request)
 	}
-	result := fmt.Sprintf("for %s, the outcome check returns %s with the body %s", request, a.outcome, excerpt(a.body, 0))
-	if status, _ := strconv.Atoi(a.outcome); status >= http.StatusBadRequest {
+	result := fmt.Sprintf("for %s, the outcome check returns %s with the body %s", request, response.outcome, excerpt(response.body, 0))
+	if status, _ := strconv.Atoi(response.outcome); status >= http.StatusBadRequest {
 		return "", fmt.Errorf("%s: the customer is charged, but gets an error, and pays again. Repeat the charge with the same idempotency key, and book it. An outcome check has no session, so put the user into the input", result)
 	}
 	t.expect("one")
-	if lost := lostMembers(t.ran.body, a.body); lost != "" {
+	if lost := lostMembers(t.ran.body, response.body); lost != "" {
 		return fmt.Sprintf("warning: %s. It has no value for %s, unlike a request's response. If book reads the session, the order is booked for nobody: put the user into the input", result, lost), nil
 	}
 	return "ok: " + result, nil
@@ -251,18 +251,18 @@ func (t *check) checkMark(ctx context.Context) (string, error) {
 		return "", fmt.Errorf("the response to %s %s has the header Onced-Ledger, but the outcome check has not: the gateway would record a 500 that follows a charge as final. Send the ledger's response with all its headers", t.Method, t.RequestURL.Path)
 	}
 	t.Operation, t.fingerprint = t.ranAs, Request{Body: []byte(rand.Text())}.fingerprint()
-	a, err := t.ask(ctx, nextFence+1)
+	response, err := t.ask(ctx, nextFence+1)
 	if err != nil {
 		return "", err
 	}
-	if a.outcome != "none" {
-		return "", fmt.Errorf("an outcome check with another Onced-Fingerprint than the stored request's got Onced-Outcome %q, and not none: a customer who reuses an expired key could get the receipt of the old purchase. Store the fingerprint with the operation, and compare it", a.outcome)
+	if response.outcome != "none" {
+		return "", fmt.Errorf("an outcome check with another Onced-Fingerprint than the stored request's got Onced-Outcome %q, and not none: a customer who reuses an expired key could get the receipt of the old purchase. Store the fingerprint with the operation, and compare it", response.outcome)
 	}
 	t.Operation, t.fingerprint = strings.Repeat("0", 32), "none"
-	if a, err = t.ask(ctx, 1); err != nil {
+	if response, err = t.ask(ctx, 1); err != nil {
 		return "", err
 	}
-	if a.outcome != "none" || !a.marked {
+	if response.outcome != "none" || !response.marked {
 		return "", errors.New("the gateway's probe did not get Onced-Outcome: none with Onced-Ledger. It is an outcome check for the operation of all zeros, with Onced-Fingerprint: none. Treat it like any other operation that has no row")
 	}
 	return "ok: the service marks its responses with Onced-Ledger and compares fingerprints, so the route does not need the unknown setting", nil

@@ -73,16 +73,16 @@ func NewClient(conn io.ReadWriteCloser) *Client {
 
 // Do sends r, and waits for the response. If ctx ends first, it cancels r. After any error but
 // ErrUnsent, the command may have run.
-func (c *Client) Do(ctx context.Context, r Request) (a Response, err error) {
+func (c *Client) Do(ctx context.Context, r Request) (response Response, err error) {
 	size := headSize + len(r.Prefer) + len(r.Body)
 	if size > maxPayload {
-		return a, ErrUnsent
+		return response, ErrUnsent
 	}
 	b, err := c.call(ctx, r.Expired, kindCommand, append(appendHead(make([]byte, 0, size), 0, r.Failover, r.Prefer), r.Body...)) // 0: a request has no status
 	if err == nil {
-		a.Status, a.CutOff, a.Headers, a.Body, err = cutHead(b)
+		response.Status, response.CutOff, response.Headers, response.Body, err = cutHead(b)
 	}
-	return a, err
+	return response, err
 }
 
 // Ping returns nil if frames get to the node and back.

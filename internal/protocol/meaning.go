@@ -59,23 +59,23 @@ func WhyBadStatus(status int) string {
 // MeaningOf returns the meaning of a response. Most are final: a 201, and also a 402 or a 500. After
 // a 429, say, nothing was done, and a retry runs. OutcomeHeader takes precedence, and then the
 // service's settings.
-func (a ResponseRules) MeaningOf(status int, h http.Header) Meaning {
+func (rules ResponseRules) MeaningOf(status int, h http.Header) Meaning {
 	switch {
 	case saysNone(h):
 		return NothingDone
 	case SaysOutcome(h):
 		return Unknown
-	case slices.Contains(a.Recorded, status):
+	case slices.Contains(rules.Recorded, status):
 		return Final
-	case slices.Contains(a.NotRecorded, status):
+	case slices.Contains(rules.NotRecorded, status):
 		return NothingDone
-	case slices.Contains(a.Unknown, status):
+	case slices.Contains(rules.Unknown, status):
 		return Unknown
 	case slices.Contains(redirects, status), status == http.StatusTooManyRequests, status == http.StatusTooEarly:
 		return NothingDone
 	case status == http.StatusUnauthorized: // the client renews its token, and sends the request again
 		return NothingDone
-	case status == http.StatusConflict && a.MayHaveRun: // the service may still be working on the earlier attempt
+	case status == http.StatusConflict && rules.MayHaveRun: // the service may still be working on the earlier attempt
 		return NothingDone
 	case status == http.StatusServiceUnavailable && h.Get("Retry-After") != "":
 		return NothingDone
@@ -83,7 +83,7 @@ func (a ResponseRules) MeaningOf(status int, h http.Header) Meaning {
 		return Unknown
 	// With Retry the service says that its work is safe to repeat, so its errors are not final. Nor is
 	// a 4xx with Retry-After: the service may respond so while it still works on an earlier attempt.
-	case a.Retry && (status >= http.StatusInternalServerError ||
+	case rules.Retry && (status >= http.StatusInternalServerError ||
 		status >= http.StatusBadRequest && h.Get("Retry-After") != ""):
 		return NothingDone
 	}
@@ -93,8 +93,8 @@ func (a ResponseRules) MeaningOf(status int, h http.Header) Meaning {
 // MayHaveRunAnyway reports whether the work may have been done although the response means
 // NothingDone, as after a 500 with Retry. The key is then flagged "may have run" when it is released.
 // A retry still runs, but the key cannot be cancelled, and its purchase still counts (fsm/mayberan.go).
-func (a ResponseRules) MayHaveRunAnyway(status int, h http.Header) bool {
-	return a.Retry && status >= http.StatusInternalServerError && !saysNone(h)
+func (rules ResponseRules) MayHaveRunAnyway(status int, h http.Header) bool {
+	return rules.Retry && status >= http.StatusInternalServerError && !saysNone(h)
 }
 
 // MayHaveRunHeader is "true" in POST /v1/keys/{key}/release to flag the key "may have run". It is a
@@ -104,8 +104,8 @@ const MayHaveRunHeader = "Onced-May-Have-Run"
 // Annotate sets MayHaveRunHeader in a 4xx if an earlier attempt may have done the work. Say attempt 1
 // charges and dies, and attempt 2 gets 400 "the cart is empty". Without the header that would look
 // like a declined card, and the client would pay again with a new key.
-func (a ResponseRules) Annotate(status int, h http.Header) {
-	if a.MayHaveRun && status/100 == 4 {
+func (rules ResponseRules) Annotate(status int, h http.Header) {
+	if rules.MayHaveRun && status/100 == 4 {
 		h.Set(MayHaveRunHeader, "true")
 	}
 }
@@ -113,7 +113,7 @@ func (a ResponseRules) Annotate(status int, h http.Header) {
 // MeaningOfOutcome is MeaningOf for settling: the service was asked what became of a request, and has
 // named the status of its response. The list Unknown does not apply. With 500 in that list, we would
 // ask again and again, and hear 500 each time.
-func (a ResponseRules) MeaningOfOutcome(status int, h http.Header) Meaning {
-	a.Unknown = nil
-	return a.MeaningOf(status, h)
+func (rules ResponseRules) MeaningOfOutcome(status int, h http.Header) Meaning {
+	rules.Unknown = nil
+	return rules.MeaningOf(status, h)
 }

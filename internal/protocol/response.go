@@ -39,35 +39,35 @@ const (
 
 // Send sends the response. sent is the key as the client sent it, and pages decides the CORS
 // headers. If the body was not kept, Send sends nothing and returns ResponseNotKept.
-func (a *Response) Send(w http.ResponseWriter, r *http.Request, sent string, pages Pages) error {
-	if a.Dropped {
-		return NotKept(a.Status, a.Digest)
+func (res *Response) Send(w http.ResponseWriter, r *http.Request, sent string, pages Pages) error {
+	if res.Dropped {
+		return NotKept(res.Status, res.Digest)
 	}
-	if a.Replayed {
-		a.fitEncoding(r.Header["Accept-Encoding"])
+	if res.Replayed {
+		res.fitEncoding(r.Header["Accept-Encoding"])
 	}
 	h := w.Header()
-	a.restore(h, r.Header.Get("Origin"))
+	res.restore(h, r.Header.Get("Origin"))
 	h.Set(KeyHeader, sent)
-	a.SetReplayHeaders(h)
+	res.SetReplayHeaders(h)
 	pages.Allow(h) // the recorded response may have no CORS headers for this page
-	if BodyAllowed(a.Status) {
-		h.Set("Content-Length", strconv.Itoa(len(a.Body)))
+	if BodyAllowed(res.Status) {
+		h.Set("Content-Length", strconv.Itoa(len(res.Body)))
 	}
-	w.WriteHeader(a.Status)
-	_, _ = w.Write(a.Body) // the client may have disconnected
+	w.WriteHeader(res.Status)
+	_, _ = w.Write(res.Body) // the client may have disconnected
 	return nil
 }
 
 // Refusal returns the problem in a if onced itself refused the request, and nil otherwise. A
 // refused request never ran: it was cancelled, or it repeats a purchase that has another key.
-func (a *Response) Refusal() *Problem {
-	if a.Status != http.StatusConflict || a.Header.Get("Content-Type") != ProblemMedia {
+func (res *Response) Refusal() *Problem {
+	if res.Status != http.StatusConflict || res.Header.Get("Content-Type") != ProblemMedia {
 		return nil
 	}
-	p := &Problem{Status: a.Status}
+	p := &Problem{Status: res.Status}
 	var body struct{ Type, Title, Detail string }
-	err := json.Unmarshal(a.Body, &body)
+	err := json.Unmarshal(res.Body, &body)
 	p.Slug, p.Title, p.Detail = strings.TrimPrefix(body.Type, ProblemType), body.Title, body.Detail
 	if err != nil || !p.Is(Cancelled) && !p.Is(SameRequest) {
 		return nil
@@ -78,11 +78,11 @@ func (a *Response) Refusal() *Problem {
 // restore copies the recorded headers to h. Recorded CORS headers allow the page of the first
 // request to read the response. So another page gets them only if they allow every page. If an outer
 // handler has set CORS headers of its own, those stay.
-func (a *Response) restore(h http.Header, origin string) {
-	allowed := a.Header.Get(allowOrigin)
+func (res *Response) restore(h http.Header, origin string) {
+	allowed := res.Header.Get(allowOrigin)
 	readable := h.Get(allowOrigin) == "" && (allowed == "*" || allowed == origin)
 	alreadySet := http.Header{"Vary": h["Vary"], "Preference-Applied": h["Preference-Applied"]} // these are lists, so they are merged
-	for name, values := range a.Header {
+	for name, values := range res.Header {
 		if readable || !strings.HasPrefix(name, crossOrigin) {
 			h[name] = values
 		}
@@ -108,10 +108,10 @@ func KeepType(h http.Header) {
 }
 
 // SetReplayHeaders sets the headers that say how long the record is kept, and whether this is a replay.
-func (a *Response) SetReplayHeaders(h http.Header) {
+func (res *Response) SetReplayHeaders(h http.Header) {
 	// Set directly, since Set would write the name as Idempotency-Ttl.
-	h[TTLHeader] = []string{strconv.FormatInt(int64(max(0, a.Left)/time.Second), 10)}
-	if a.Replayed {
+	h[TTLHeader] = []string{strconv.FormatInt(int64(max(0, res.Left)/time.Second), 10)}
+	if res.Replayed {
 		h.Set(ReplayedHeader, "true")
 	}
 }
@@ -128,20 +128,20 @@ const maxPlain = 32 << 20
 // A strong ETag stands for exactly these bytes, so it becomes a weak one (RFC 9110, section 8.8.3).
 // Both forms get Vary: Accept-Encoding. A response is left unchanged if it has another encoding,
 // Cache-Control: no-transform, or a digest header, which only fits the recorded bytes.
-func (a *Response) fitEncoding(accepted []string) {
-	if encoding := a.Header["Content-Encoding"]; len(encoding) != 1 || !isGzip(encoding[0]) || httpguts.HeaderValuesContainsToken(a.Header["Cache-Control"], "no-transform") {
+func (res *Response) fitEncoding(accepted []string) {
+	if encoding := res.Header["Content-Encoding"]; len(encoding) != 1 || !isGzip(encoding[0]) || httpguts.HeaderValuesContainsToken(res.Header["Cache-Control"], "no-transform") {
 		return
 	}
-	if slices.ContainsFunc([]string{"Content-Digest", "Repr-Digest", "Digest", "Content-Md5"}, func(name string) bool { return a.Header[name] != nil }) {
+	if slices.ContainsFunc([]string{"Content-Digest", "Repr-Digest", "Digest", "Content-Md5"}, func(name string) bool { return res.Header[name] != nil }) {
 		return
 	}
-	if vary := a.Header["Vary"]; !httpguts.HeaderValuesContainsToken(vary, "Accept-Encoding") && !slices.Contains(vary, "*") {
-		a.Header["Vary"] = append(slices.Clip(vary), "Accept-Encoding")
+	if vary := res.Header["Vary"]; !httpguts.HeaderValuesContainsToken(vary, "Accept-Encoding") && !slices.Contains(vary, "*") {
+		res.Header["Vary"] = append(slices.Clip(vary), "Accept-Encoding")
 	}
 	if acceptsGzip(accepted) {
 		return
 	}
-	r, err := gzip.NewReader(bytes.NewReader(a.Body))
+	r, err := gzip.NewReader(bytes.NewReader(res.Body))
 	if err != nil {
 		return
 	}
@@ -149,10 +149,10 @@ func (a *Response) fitEncoding(accepted []string) {
 	if err != nil || len(plain) > maxPlain {
 		return
 	}
-	a.Body = plain
-	delete(a.Header, "Content-Encoding")
-	if tag := a.Header.Get("Etag"); strings.HasPrefix(tag, `"`) {
-		a.Header["Etag"] = []string{"W/" + tag}
+	res.Body = plain
+	delete(res.Header, "Content-Encoding")
+	if tag := res.Header.Get("Etag"); strings.HasPrefix(tag, `"`) {
+		res.Header["Etag"] = []string{"W/" + tag}
 	}
 }
 
