@@ -19,7 +19,7 @@ import (
 // Bootstrap become an adminRequest, which runOnLeader takes to the leader.
 
 // AddNode adds the node that waits at addr, for example because it was started with --join. A new
-// voter counts in the majority once it has caught up. AddNode waits until then, but at most for
+// voter counts in the quorum once it has caught up. AddNode waits until then, but at most for
 // voteTimeout.
 func (n *Node) AddNode(ctx context.Context, id, addr string, voter bool) error {
 	if !limits.IsName(id) {

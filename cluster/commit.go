@@ -329,7 +329,7 @@ func (cm *committer) releaseUndelivered(place fsm.Key, fence uint64) error {
 }
 
 // A node that is cut off from its peers still responds to its callers, but commits nothing. It cannot
-// know whether the others have a majority, so a command normally waits there for 10 s. A caller
+// know whether the others have a quorum, so a command normally waits there for 10 s. A caller
 // that knows other nodes says so (Failover), and then gets its error after 1 s:
 //
 //	0.0 s   n1 loses its connections to n2 and n3, and takes a claim
@@ -337,7 +337,7 @@ func (cm *committer) releaseUndelivered(place fsm.Key, fence uint64) error {
 //	0.5 s   n1 has heard no leader for too long: it is cut off
 //	1.0 s   n1 gives up, and the caller sends the claim to n2, with the same attempt id
 //
-// Without a majority anywhere, the caller spends 1 s at each node in turn, until it times out. A
+// Without a quorum anywhere, the caller spends 1 s at each node in turn, until it times out. A
 // node whose commits are only slow is not cut off, and keeps the command.
 //
 // The claim at n1 may have been applied before the connections were lost. The attempt id then gets the caller

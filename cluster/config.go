@@ -166,7 +166,7 @@ func checkPort(addr string) error {
 
 // Timeouts are raft's. Heartbeat is how long a follower hears no leader before it asks for
 // votes. Election is how long a candidate waits before it asks again. Both are random, up to
-// twice as long. LeaderLease is how long a leader has no majority before it steps down.
+// twice as long. LeaderLease is how long a leader has no quorum before it steps down.
 type Timeouts struct{ Heartbeat, Election, LeaderLease time.Duration }
 
 // TimeoutsOf returns the timeouts of a profile, lan or wan.

@@ -9,7 +9,7 @@ import (
 
 // Callers distinguish these errors with errors.Is.
 var (
-	// ErrUnavailable: no certain response from a majority in time. After Propose, the command may
+	// ErrUnavailable: no certain response from a quorum in time. After Propose, the command may
 	// have been applied. After Begin with a claim, the caller must not run the request.
 	// A request that fails with ErrRemoved, ErrDamaged, ErrBehind or a NotFormedError matches it too.
 	ErrUnavailable = errors.New("no quorum in time")

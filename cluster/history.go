@@ -158,7 +158,7 @@ func (h *leaderHistory) noteLost(v election.View, dead election.Probe) {
 	case !h.lostAt.IsZero(): // already noted
 	case foundDead:
 		h.lastLeader, h.lostAt = dead.Leader, dead.At // they differ if it died before its first ping
-	case h.lastLeader == h.cfg.NodeID: // this node led, and has just lost its majority
+	case h.lastLeader == h.cfg.NodeID: // this node led, and has just lost its quorum
 		h.lostAt = time.Now()
 	case time.Since(v.Heard) >= TimeoutsOf(h.cfg.Profile).Heartbeat: // the leader has fallen silent
 		h.lostAt = v.Heard

@@ -12,7 +12,7 @@ import (
 )
 
 // local decides what a node can decide from its own state, without the leader: retries of completed
-// requests, and tokens. It also does so while there is no majority.
+// requests, and tokens. It also does so while there is no quorum.
 type local struct {
 	*process  // has the settings (cfg) and the metrics (met)
 	state     *state.State

@@ -46,7 +46,7 @@ type proposer struct {
 
 	mu     sync.Mutex
 	queue  queue
-	open   bool // this node leads, and a majority of the voters has sent it their time
+	open   bool // this node leads, and a quorum of the voters has sent it their time
 	wanted int  // the next entry waits until so many commands are queued; 0: it does not wait
 }
 
@@ -131,7 +131,7 @@ func (p *proposer) nextBatch() []proposal {
 // results in the background, so that the next entry can be sent.
 func (p *proposer) proposeBatch(batch []proposal) {
 	now, ok := p.stamp()
-	if !ok { // the leader waits for a majority's clocks. The commands are not applied, so their senders repeat them
+	if !ok { // the leader waits for a quorum's clocks. The commands are not applied, so their senders repeat them
 		p.wg.Go(func() { finishBatch(batch, nil, raft.ErrNotLeader) })
 		signal(p.wake)
 		return

@@ -28,7 +28,7 @@ import (
 var ErrPartial = errors.New("a backup would be partial")
 
 // WriteStopped writes a backup of the data directory of a node that is not running. It is for a
-// cluster that has lost its majority.
+// cluster that has lost its quorum.
 //
 // It copies the node's state, applies the rest of the log to the copy, and backs that up. So the
 // backup even includes entries that were never committed. The node's store and log do not change, and

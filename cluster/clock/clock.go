@@ -88,7 +88,7 @@ func New(self string, wall func() time.Time) *Clock {
 	return &Clock{wall: wall, self: self, peers: map[string]reading{}}
 }
 
-// StartTerm forgets the peers' clocks. A new leader stamps nothing until a majority has
+// StartTerm forgets the peers' clocks. A new leader stamps nothing until a quorum has
 // responded in its own term.
 func (c *Clock) StartTerm() {
 	c.mu.Lock()
@@ -158,7 +158,7 @@ func (c *Clock) SetApplied(ms int64) {
 	c.lastEntry = reading{max(c.lastEntry.ms, ms), time.Now()}
 }
 
-// Stamp returns the time for a log entry. It returns false until a majority of the voters has
+// Stamp returns the time for a log entry. It returns false until a quorum of the voters has
 // responded in this term, and again after this host's clock has jumped ahead (jumpWatch). After a start,
 // it may also wait for the other voters (startWait).
 func (c *Clock) Stamp() (int64, bool) {
@@ -182,8 +182,8 @@ func (c *Clock) Stamp() (int64, bool) {
 			responded++
 		}
 	}
-	majority := len(c.voters)/2 + 1
-	if responded < majority || c.waitsAtStartLocked(own) {
+	quorum := len(c.voters)/2 + 1
+	if responded < quorum || c.waitsAtStartLocked(own) {
 		return 0, false
 	}
 	if ms, ok := c.lastKnownLocked(); ok {
@@ -191,11 +191,11 @@ func (c *Clock) Stamp() (int64, bool) {
 			times = append(times, ms)
 		}
 	}
-	if len(times) < majority { // too many are silent, and no cluster time is known to stand in for them
+	if len(times) < quorum { // too many are silent, and no cluster time is known to stand in for them
 		return 0, false
 	}
 	slices.Sort(times)
-	clocks := times[len(times)-majority]
+	clocks := times[len(times)-quorum]
 	ms := c.runOnLocked(clocks)
 	c.ahead = ms - clocks
 	return ms, true

@@ -124,7 +124,7 @@ func TestAVoterThatIsAwayIsWhereClusterTimeWas(t *testing.T) {
 				time.Sleep(10 * time.Minute) // without a leader all clocks continue
 				c.StartTerm()
 				if _, ok := c.Stamp(); ok {
-					t.Error("stamp has a time before a majority was heard")
+					t.Error("stamp has a time before a quorum was heard")
 				}
 				c.SetPeer("b", time.Now().Add(tt.other).UnixMilli(), time.Now())
 				got, ok := c.Stamp()
@@ -187,7 +187,7 @@ func TestAfterAStartAVoterThatIsAwayIsWhereTheLastEntryWas(t *testing.T) {
 		c.SetApplied(time.Now().Add(-time.Minute).UnixMilli())
 		time.Sleep(time.Second)
 		if _, ok := c.Stamp(); ok {
-			t.Error("stamp has a time before a majority was heard")
+			t.Error("stamp has a time before a quorum was heard")
 		}
 		wantsWait(t, c, MaxStartWait, skews{"b": -time.Hour})
 		if got, ok := c.Stamp(); !ok || got != time.Now().Add(-time.Minute).UnixMilli() {
@@ -207,7 +207,7 @@ func TestANewTermForgetsTheClocksOfTheLast(t *testing.T) {
 		}
 		c.StartTerm()
 		if _, ok := c.Stamp(); ok {
-			t.Error("stamp has a time before a majority was heard in the new term")
+			t.Error("stamp has a time before a quorum was heard in the new term")
 		}
 	})
 }

@@ -10,7 +10,7 @@ import "time"
 //	n1 Monday 09:00   n2 Friday 17:00 (old reading)   n3 Friday 17:00 (old reading)   stamp Friday 17:00
 //
 // A key with that stamp would expire 0.1 s later, when the peers say that it is Monday. So after a jump the leader
-// forgets its readings, and stamps nothing until a majority has responded to a later ping. If only its own
+// forgets its readings, and stamps nothing until a quorum has responded to a later ping. If only its own
 // clock was wrong, the peers outvote it again, and writes have waited for one ping.
 type jumpWatch struct {
 	last   reading             // of the wall clock

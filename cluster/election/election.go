@@ -14,12 +14,12 @@
 // A leader that hangs, or whose host is lost, refuses nothing. It counts as dead after 400 ms of
 // silence, raft's heartbeat timeout, and the rest is the same.
 //
-// A pre-vote says "I would vote for you", and a candidate stands only with a majority of them. So a
+// A pre-vote says "I would vote for you", and a candidate stands only with a quorum of them. So a
 // healthy leader stays if only one follower cannot reach it, because the others refuse. And two
 // candidates do not split the votes: a node refuses one with a shorter log. If it could serve at
 // once (Fit, in fitness.go), it also refuses one with an equal log and a higher id.
 //
-// Raft's own elections still take place, so without a majority here there is a leader a little later.
+// Raft's own elections still take place, so without a quorum here there is a leader a little later.
 package election
 
 import (
@@ -96,7 +96,7 @@ func (e *Election) Step(now time.Time, v View, event Event) (actions []Action) {
 	}
 	switch {
 	case v.Leader == e.id:
-		return append(actions, e.lead(now, v)...) // it gives up the lead if a majority cannot reach it
+		return append(actions, e.lead(now, v)...) // it gives up the lead if a quorum cannot reach it
 	case e.Leaderless(now, v):
 		return append(actions, e.campaign(now, v)...) // round.go
 	}

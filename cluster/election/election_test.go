@@ -81,7 +81,7 @@ func TestEventsAndTheirActions(t *testing.T) {
 		"a probe of an earlier term does not count": {
 			{1, func(v *View) { v.Term = 6 }, n1IsDead, pingN1},
 		},
-		"without a majority it asks again, and does not stand": {
+		"without a quorum it asks again, and does not stand": {
 			{1, nil, n1IsDead, asks(1)},
 			{2, nil, Responded{"n3", 1, Refused}, nil},
 			{7, nil, Tick{}, do(Ask{"n3", 1, equal})},
@@ -169,7 +169,7 @@ func TestEventsAndTheirActions(t *testing.T) {
 			{2, nil, Asked{"n3", shorter}, do(Respond{Refused})},
 			{9000, nil, Tick{}, nil},
 		},
-		"a leader gives up the lead if a majority is cut off": {
+		"a leader gives up the lead if a quorum is cut off": {
 			{0, leads(cutOff, Report{}), Tick{}, nil},
 			{50, leads(cutOff, Report{CutOff: true, Age: 2 * time.Second}), Tick{}, nil},
 			{100, leads(cutOff, cutOff), Tick{}, do(Transfer{})},
@@ -177,7 +177,7 @@ func TestEventsAndTheirActions(t *testing.T) {
 			{2100, nil, Transferred{}, nil}, // it has failed
 			{3100, nil, Tick{}, do(Transfer{})},
 		},
-		"one of two is no majority": {
+		"one of two is no quorum": {
 			{0, leads(cutOff), Tick{}, nil},
 		},
 	} {

@@ -92,7 +92,7 @@ type (
 	// Ask asks a voter for its pre-vote. Responded must follow.
 	Ask struct {
 		To    string
-		Round int // counts this candidate's tries to get a majority (round.go)
+		Round int // counts this candidate's tries to get a quorum (round.go)
 		Candidacy
 	}
 	// Respond responds to Asked or RaftAsked.

@@ -30,7 +30,7 @@ const (
 	// maxUnapplied is how many entries a node may still have to apply to serve at once. After
 	// kill -9 there can be many thousands.
 	maxUnapplied = 100
-	// fasterBy is how many times faster a majority must sync for a slow leader to step aside.
+	// fasterBy is how many times faster a quorum must sync for a slow leader to step aside.
 	fasterBy = 3
 	// maxReportAge is how long a peer's report counts.
 	maxReportAge = time.Second
@@ -63,14 +63,14 @@ type Report struct {
 // would do better without it. Otherwise an election would only add to the delay. For example, the
 // leader of three nodes has been writing for 600 ms:
 //
-//	the others sync in 2 ms and 3 ms      CannotWrite: they are a faster majority
+//	the others sync in 2 ms and 3 ms      CannotWrite: they are a faster quorum
 //	in 2 ms and 400 ms                    it stays, until its write has taken 1.2 s
 //	in 2 ms, and the third node is down   it stays: nobody could be elected without it
 //
 // A follower is CannotWrite whenever a write exceeds MaxWrite, as that causes no election.
 func (h Health) Fitness() Fitness {
 	switch {
-	case h.Writing > MaxWrite && (!h.Leads || h.hasFasterMajority()):
+	case h.Writing > MaxWrite && (!h.Leads || h.hasFasterQuorum()):
 		return CannotWrite
 	case h.Loading, h.Damaged, h.Applying > maxApply:
 		return CannotApply
@@ -80,10 +80,10 @@ func (h Health) Fitness() Fitness {
 	return Fit
 }
 
-// hasFasterMajority reports whether a majority of the voters has much faster disks, and one of them can lead.
+// hasFasterQuorum reports whether a quorum of the voters has much faster disks, and one of them can lead.
 // All disks may have become slow since a peer reported. So only the time before its report counts: with
 // a write of 600 ms and a report that is 450 ms old, the peer must sync in less than 150 ms / fasterBy.
-func (h Health) hasFasterMajority() bool {
+func (h Health) hasFasterQuorum() bool {
 	faster, successor := 0, false
 	for _, p := range h.Peers {
 		if p.Age <= maxReportAge && fasterBy*p.Sync < h.Writing-p.Age {
@@ -91,7 +91,7 @@ func (h Health) hasFasterMajority() bool {
 			successor = successor || p.Fitness.CanLead()
 		}
 	}
-	return successor && isMajority(faster, len(h.Peers)+1)
+	return successor && isQuorum(faster, len(h.Peers)+1)
 }
 
-func isMajority(some, voters int) bool { return 2*some > voters }
+func isQuorum(some, voters int) bool { return 2*some > voters }

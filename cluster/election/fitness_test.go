@@ -23,7 +23,7 @@ func TestFitness(t *testing.T) {
 		"the disk of the state hangs":         {Health{Applying: 4 * time.Second}, CannotApply},
 		"a follower's write hangs":            {Health{Writing: 501 * ms, Loading: true}, CannotWrite},
 		"a leader's write is not late yet":    {leader(500*ms, fast, fast), Fit},
-		"a faster majority":                   {leader(501*ms, fast, fast), CannotWrite},
+		"a faster quorum":                     {leader(501*ms, fast, fast), CannotWrite},
 		"one of the others is slow too":       {leader(1200*ms, fast, slow), Fit},
 		"but far less slow":                   {leader(1300*ms, fast, slow), CannotWrite},
 		"one of the others is down":           {leader(5*time.Second, fast, down), Fit},

@@ -4,7 +4,7 @@ import "time"
 
 // A follower may hear a leader to which it cannot send commands: the leader dials the connections
 // for heartbeats, and the follower dials the one for commands. So each follower pings the leader over
-// that one (reach), and the leader gives up the lead if a majority does not reach it (Election.lead):
+// that one (reach), and the leader gives up the lead if a quorum does not reach it (Election.lead):
 //
 //	  0 ms  the proxy in front of n1, the leader, begins to close all connections
 //	100 ms  the pings of n2 and n3 fail from now on
@@ -78,7 +78,7 @@ type transfer struct {
 	notBefore time.Time
 }
 
-// lead gives up the lead if a majority of the voters is cut off from this node.
+// lead gives up the lead if a quorum of the voters is cut off from this node.
 func (e *Election) lead(now time.Time, v View) []Action {
 	cutOff := 0
 	for _, p := range v.Peers {
@@ -86,7 +86,7 @@ func (e *Election) lead(now time.Time, v View) []Action {
 			cutOff++
 		}
 	}
-	if !isMajority(cutOff, len(v.Peers)+1) || e.transfer.inFlight || now.Before(e.transfer.notBefore) {
+	if !isQuorum(cutOff, len(v.Peers)+1) || e.transfer.inFlight || now.Before(e.transfer.notBefore) {
 		return nil
 	}
 	e.transfer.inFlight = true

@@ -9,7 +9,7 @@ const (
 	// askInterval is how soon a candidate asks again. A voter that refuses may find out a moment
 	// later that the leader is dead.
 	askInterval = 5 * time.Millisecond
-	// stragglerTimeout is how long a candidate with a majority waits for the other responses. One may
+	// stragglerTimeout is how long a candidate with a quorum waits for the other responses. One may
 	// come from a better candidate.
 	stragglerTimeout = 10 * time.Millisecond
 	// standTime is how long raft may take to begin an election.
@@ -19,15 +19,15 @@ const (
 	eagerTime = time.Second
 )
 
-// round is a candidate's try to get a majority of pre-votes. It asks every other voter, and asks again
-// after a refusal. With a majority it has raft begin an election (Stand). It gives up after a quarter
+// round is a candidate's try to get a quorum of pre-votes. It asks every other voter, and asks again
+// after a refusal. With a quorum it has raft begin an election (Stand). It gives up after a quarter
 // of the heartbeat timeout, or if a voter will stand itself (Better).
 type round struct {
 	Candidacy
-	startedAt  time.Time
-	majorityAt time.Time // zero until there is a majority
-	voters     int
-	missing    []voter // those that have not granted a pre-vote
+	startedAt time.Time
+	quorumAt  time.Time // zero until there is a quorum
+	voters    int
+	missing   []voter // those that have not granted a pre-vote
 }
 
 type voter struct {
@@ -106,15 +106,15 @@ func (e *Election) count(now time.Time, response Responded) {
 	}
 }
 
-// won reports whether the round has a majority, and need not wait for other responses. It never waits
+// won reports whether the round has a quorum, and need not wait for other responses. It never waits
 // for the lost leader, which responds only if it was started again.
 func (r *round) won(now time.Time, lost string) bool {
-	if !isMajority(r.voters-len(r.missing), r.voters) {
+	if !isQuorum(r.voters-len(r.missing), r.voters) {
 		return false
 	}
-	if r.majorityAt.IsZero() {
-		r.majorityAt = now
+	if r.quorumAt.IsZero() {
+		r.quorumAt = now
 	}
 	awaited := slices.ContainsFunc(r.missing, func(other voter) bool { return other.id != lost })
-	return !awaited || now.Sub(r.majorityAt) >= stragglerTimeout
+	return !awaited || now.Sub(r.quorumAt) >= stragglerTimeout
 }

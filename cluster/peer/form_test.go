@@ -33,7 +33,7 @@ func TestNodeAloneFormsAClusterOfOne(t *testing.T) {
 	}
 }
 
-func TestFormedClusterComesBackWithAMajority(t *testing.T) {
+func TestFormedClusterComesBackWithAQuorum(t *testing.T) {
 	s := newSite(t, "n1", "n2", "n3")
 	s.start("n1", "n2", "n3")
 	s.wantFormed("n1", "n2", "n3")

@@ -8,7 +8,7 @@ import (
 )
 
 // Raft stores entries on its main loop, and heartbeats wait for that loop, because their fast path
-// is off (SetHeartbeatHandler). A leader steps down after 300 ms without a response from a majority.
+// is off (SetHeartbeatHandler). A leader steps down after 300 ms without a response from a quorum.
 // So if a disk takes 350 ms to sync, every entry would cost an election. Instead the filter, through
 // which all messages of peers reach raft, responds to heartbeats while raft stores entries:
 //

@@ -72,7 +72,7 @@ func NewTerms(s StableStore, r func() *raft.Raft) *Terms {
 //
 // It skips a term that is on disk already. Raft sets its term again whenever a candidate hears from its
 // leader, and responds to no heartbeat meanwhile. With syncs of 200 ms that would take 400 ms, and a leader
-// that needs this node for its majority steps down after 300 ms.
+// that needs this node for its quorum steps down after 300 ms.
 func (t *Terms) SetUint64(key []byte, value uint64) error {
 	if string(key) == currentTerm && value != 0 && value == t.storedTerm.Load() {
 		return nil

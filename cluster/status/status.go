@@ -145,7 +145,7 @@ type LeaderChange struct {
 	Term   uint64 `json:"term"`
 	At     Stamp  `json:"at,omitempty"` // when the leader began to accept commands
 	// Previous is the leader before, if any. Lost is when it was found dead, was last heard, or
-	// lost its majority. It is 0 if that node transferred leadership.
+	// lost its quorum. It is 0 if that node transferred leadership.
 	Previous string `json:"previous,omitempty"`
 	Lost     Stamp  `json:"lost,omitempty"`
 }
