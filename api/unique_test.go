@@ -161,10 +161,10 @@ func TestALateFieldCoversOlderResourcesAndListsTheirDuplicates(t *testing.T) {
 		c.wants(0, "GET", "/v1/unique/n/duplicates?after=null", "", 400, "next")
 		c.wants(0, "GET", "/v1/unique/m/duplicates", "", 404)
 
-		for _, holder := range []string{ids[0], ids[7]} {
-			c.creates(1, "before-"+holder, `{"n":0.0}`, 409, holder)
-			c.wants(2, "GET", "/resources?unique=n&value=0", "", 200, holder)
-			c.wants(0, "DELETE", "/resources/"+holder, "", 204)
+		for _, owner := range []string{ids[0], ids[7]} {
+			c.creates(1, "before-"+owner, `{"n":0.0}`, 409, owner)
+			c.wants(2, "GET", "/resources?unique=n&value=0", "", 200, owner)
+			c.wants(0, "DELETE", "/resources/"+owner, "", 204)
 		}
 		c.wants(2, "GET", "/resources?unique=n&value=0", "", 200, `"resources":[]`)
 		c.creates(1, "free", `{"n":0}`, 201)
@@ -211,12 +211,12 @@ type interruptedSearch struct {
 	meanwhile func()
 }
 
-func (n interruptedSearch) Holders(namespace string, u *fsm.Unique) ([]string, error) {
+func (n interruptedSearch) Owners(namespace string, u *fsm.Unique) ([]string, error) {
 	defer n.meanwhile()
-	return n.Node.Holders(namespace, u)
+	return n.Node.Owners(namespace, u)
 }
 
-func TestASearchFindsTheLastHolderWhileTheOthersAreDeleted(t *testing.T) {
+func TestASearchFindsTheLastOwnerWhileTheOthersAreDeleted(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		c := startLive(t)
 		var ids []string

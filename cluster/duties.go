@@ -206,7 +206,7 @@ func (d *duties) logAllBlocked() {
 func (d *duties) logBlockedKey(held fsm.Held, suppressed int) {
 	why := "its lease expired without a response"
 	if held.Record.Failed {
-		why = "its owner reported an unknown outcome"
+		why = "its holder reported an unknown outcome"
 	}
 	origin := held.Record.GetOrigin()
 	d.log.Warn("the outcome of a request is unknown: its key is blocked until an outcome check or an operator resolves it", "reason", why,

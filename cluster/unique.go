@@ -132,9 +132,9 @@ func StoredUniques(r *fsm.Resource, field string) (uniques []*fsm.Unique, _ erro
 	return uniques, err
 }
 
-// Holders returns the ids of the resources that may have a unique value.
-func (n *Node) Holders(namespace string, u *fsm.Unique) ([]string, error) {
-	return n.read(func(m *fsm.Machine) ([]string, error) { return m.Holders(namespace, u) })
+// Owners returns the ids of the resources that may have a unique value.
+func (n *Node) Owners(namespace string, u *fsm.Unique) ([]string, error) {
+	return n.read(func(m *fsm.Machine) ([]string, error) { return m.Owners(namespace, u) })
 }
 
 // HasEntries reports whether the index has any value of a field.

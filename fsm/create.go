@@ -82,7 +82,7 @@ func (t *transaction) completedRecord(c *Command, response *Response) *Record {
 // The resource of c itself may exist already, and does not count.
 func (t *transaction) duplicateOf(c *Command) (id, field string, _ error) {
 	for _, u := range c.Uniques {
-		if id, err := holderOf(t.batch, c.Namespace, u); id != "" && id != c.ResourceId || err != nil {
+		if id, err := ownerOf(t.batch, c.Namespace, u); id != "" && id != c.ResourceId || err != nil {
 			return id, u.Field, err
 		}
 	}

@@ -2203,7 +2203,7 @@ type Record struct {
 	// The resource whose body the response has. The body is stored once, with the resource.
 	// Deleting the resource moves the body here, and clears this field.
 	ResourceId string `protobuf:"bytes,16,opt,name=resource_id,json=resourceId,proto3" json:"resource_id,omitempty"`
-	// The owner reported that it does not know the outcome. Otherwise a record is UNKNOWN because its
+	// The holder reported that it does not know the outcome. Otherwise a record is UNKNOWN because its
 	// lease expired.
 	Failed bool `protobuf:"varint,17,opt,name=failed,proto3" json:"failed,omitempty"`
 	// The grant has certainly reached a holder: it was renewed, or another request of the same

@@ -23,17 +23,17 @@ import (
 // index adds a value of a resource. It changes nothing if the index has it already. Of two resources, the one with the lower
 // id is the older, and becomes the owner: an operator who deletes the duplicates must keep the original.
 func (t *transaction) index(f *UniqueField, namespace string, u *Unique, id string) error {
-	holder, err := holderOf(t.batch, namespace, u)
-	if err != nil || holder == id {
+	owner, err := ownerOf(t.batch, namespace, u)
+	if err != nil || owner == id {
 		return err
 	}
-	if holder == "" || id < holder {
+	if owner == "" || id < owner {
 		t.setOwner(appendUniqueKey(nil, namespace, u), id)
 	}
-	if holder == "" {
+	if owner == "" {
 		return nil
 	}
-	key := extraKey(namespace, u, max(id, holder))
+	key := extraKey(namespace, u, max(id, owner))
 	listed, err := t.batch.Get(key)
 	if err == nil && listed == nil {
 		t.batch.Set(key, nil)
@@ -45,7 +45,7 @@ func (t *transaction) index(f *UniqueField, namespace string, u *Unique, id stri
 // unindex removes a value of a resource, if the index has it. A duplicate takes the place of an owner.
 func (t *transaction) unindex(namespace string, u *Unique, id string) error {
 	key := appendUniqueKey(nil, namespace, u)
-	owner, err := ownerOf(t.batch, key)
+	owner, err := storedOwner(t.batch, key)
 	if err != nil {
 		return err
 	}
@@ -87,8 +87,8 @@ func (t *transaction) setOwner(key []byte, id string) {
 	t.batch.Set(key, t.value)
 }
 
-// ownerOf returns the resource id that is stored under a key of tableUnique, or "".
-func ownerOf(from store.Reader, key []byte) (string, error) {
+// storedOwner returns the resource id that is stored under a key of tableUnique, or "".
+func storedOwner(from store.Reader, key []byte) (string, error) {
 	value, err := from.Get(key)
 	if err != nil || value == nil {
 		return "", err
@@ -109,9 +109,9 @@ func firstExtra(from store.Reader, namespace string, u *Unique) (string, error) 
 	return "", nil
 }
 
-// holderOf returns the id of a resource that has a value, or "" if the value is free.
-func holderOf(from store.Reader, namespace string, u *Unique) (string, error) {
-	owner, err := ownerOf(from, appendUniqueKey(nil, namespace, u))
+// ownerOf returns the id of a resource that has a value, or "" if the value is free.
+func ownerOf(from store.Reader, namespace string, u *Unique) (string, error) {
+	owner, err := storedOwner(from, appendUniqueKey(nil, namespace, u))
 	if err != nil || owner == "" {
 		return "", err
 	}
@@ -121,15 +121,15 @@ func holderOf(from store.Reader, namespace string, u *Unique) (string, error) {
 	return firstExtra(from, namespace, u)
 }
 
-// Holders returns the ids that the index has for a value: the owner, and the first duplicate. They are only
+// Owners returns the ids that the index has for a value: the owner, and the first duplicate. They are only
 // candidates: a resource may be gone, and release 0.1.0 stored the owner of 1.000000000000000001 under 1.
-func (m *Machine) Holders(namespace string, u *Unique) (ids []string, err error) {
+func (m *Machine) Owners(namespace string, u *Unique) (ids []string, err error) {
 	var owner, extra string
 	if m.Meta().UniqueField(u.Field).GetDuplicates() > 0 { // first, as a delete may make it the owner meanwhile
 		extra, err = firstExtra(m.store, namespace, u)
 	}
 	if err == nil {
-		owner, err = ownerOf(m.store, appendUniqueKey(nil, namespace, u))
+		owner, err = storedOwner(m.store, appendUniqueKey(nil, namespace, u))
 	}
 	if err != nil {
 		return nil, fmt.Errorf("look up unique value: %w", err)
@@ -158,12 +158,12 @@ func (m *Machine) Duplicates(field string, after []byte, limit int) (listed []Du
 		if !ok {
 			return nil, false, store.Corrupt(p.Key, "a duplicate names no resource")
 		}
-		holder, err := holderOf(m.store, namespace, u)
+		owner, err := ownerOf(m.store, namespace, u)
 		if err != nil {
 			return nil, false, fmt.Errorf("list duplicates: %w", err)
 		}
-		if holder != id && holder != "" { // otherwise a delete has just resolved it
-			listed = append(listed, Duplicate{namespace, id, holder, bytes.Clone(p.Key[len(prefix):])})
+		if owner != id && owner != "" { // otherwise a delete has just resolved it
+			listed = append(listed, Duplicate{namespace, id, owner, bytes.Clone(p.Key[len(prefix):])})
 		}
 	}
 	return listed, false, nil

@@ -100,7 +100,7 @@ func (r *rig) checkIndex(fields ...string) {
 			extras[name.Namespace]++ // the first name in this table is the field
 		case tableUnique:
 			field, value, _ := strings.Cut(name.Key, "\x00")
-			owner, _ := ownerOf(r.store, p.Key)
+			owner, _ := storedOwner(r.store, p.Key)
 			u := &Unique{Field: field, Value: []byte(value)}
 			if got[string(extraKey(name.Namespace, u, owner))] && r.Meta().UniqueField(field).Enforced() {
 				r.Errorf("%s is both the owner and a duplicate of %q", owner, p.Key)
@@ -191,7 +191,7 @@ func (r *rig) appliesWithoutDuplicate(c *Command) {
 	}
 }
 
-func TestAValueIsTakenUntilItsLastHolderIsDeleted(t *testing.T) {
+func TestAValueIsTakenUntilItsLastOwnerIsDeleted(t *testing.T) {
 	r := newRigAt(t, UniqueLevel)
 	for _, id := range []string{"r1", "r2", "r3"} {
 		r.stores(id, "a=1")

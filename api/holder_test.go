@@ -9,7 +9,7 @@ import (
 	"github.com/onced/onced/internal/protocol"
 )
 
-// TestAResponseThatIsTooLargeIsRecordedWithoutItsBody: so the owner of a claim can prevent a second
+// TestAResponseThatIsTooLargeIsRecordedWithoutItsBody: so the holder of a claim can prevent a second
 // run.
 func TestAResponseThatIsTooLargeIsRecordedWithoutItsBody(t *testing.T) {
 	s := newService(t)
