@@ -26,7 +26,7 @@ var (
 	// ErrInvalidNode: the request names no node that can be added.
 	ErrInvalidNode = errors.New("invalid node")
 	// ErrFull: the store has reached its maximum size, and the key is new.
-	ErrFull = errors.New("there is no room for a new key")
+	ErrFull = errors.New("there is no space for a new key")
 	// ErrConflict: the state of the cluster does not allow it now.
 	ErrConflict = errors.New("conflict with the cluster's current state")
 )

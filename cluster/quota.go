@@ -45,7 +45,7 @@ func (q *quota) measure() {
 	case full && !wasFull:
 		q.log.Warn("the store has reached its maximum size: new keys are refused, and known ones still work", "bytes", q.cfg.MaxStore)
 	case wasFull && !full:
-		q.log.Info("the store has room for new keys again")
+		q.log.Info("the store has space for new keys again")
 	}
 }
 
@@ -107,7 +107,7 @@ func (q *quota) trimLog() {
 var (
 	ErrOverLimit  = errors.New("its store is a tenth or more over --max-store")
 	ErrDiskLow    = errors.New("its disk is nearly full")
-	ErrCopiesWait = errors.New("a node has little room, so deletes are slowed down, and too many are waiting")
+	ErrCopiesWait = errors.New("a node has little free space, so deletes are slowed down, and too many are waiting")
 )
 
 const (
@@ -181,7 +181,7 @@ func headroomOf(node string, c status.Condition) (int64, error) {
 		headroom, shortage = *c.DiskFree-reserve, ErrDiskLow
 	}
 	if headroom <= 0 {
-		return 0, fmt.Errorf("node %s has no room: %w", node, shortage)
+		return 0, fmt.Errorf("node %s has no space left: %w", node, shortage)
 	}
 	return headroom, nil
 }

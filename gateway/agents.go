@@ -34,7 +34,7 @@ var agentErrors = map[string]struct {
 }
 
 // operatorRetryAfter is the Retry-After, in seconds, if an operator must act first: settle the key,
-// or make room in the store.
+// or free space in the store.
 const operatorRetryAfter = 60
 
 // statusOf returns the status of an error. In both protocols 503 means that the same request may be

@@ -191,7 +191,7 @@ func TestErrorsAboutCallers(t *testing.T) {
 		"Onced-Fence: this header is reserved":                 {Settle: "/outcome", SettleRepeat: []string{"Onced-Fence"}},
 	} {
 		if err := (Route{Path: "/charges", Settings: s}).Validate(defaults).Err(); err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("the mistakes are %v, want %q", err, want)
+			t.Errorf("the errors are %v, want %q", err, want)
 		}
 	}
 	everywhere := Settings{Cancel: new(true)}

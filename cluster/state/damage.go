@@ -64,7 +64,7 @@ func (s *State) readDamage(number uint64) (marked, reported bool, _ error) {
 		// Release 0.5.0 also marked a store after a check. Its errors began like this.
 		byCheck := strings.HasPrefix(found, "scrub store file ") || strings.HasPrefix(found, "verify state: ")
 		if name == damagedFile && !byCheck {
-			s.opts.Log.Error(ErrDamaged.Error(), "mark", s.inStore(number, name), "error", found)
+			s.opts.Log.Error(ErrDamaged.Error(), "file", s.inStore(number, name), "error", found)
 			return true, false, nil
 		}
 		s.writeReport(number, found)

@@ -63,7 +63,7 @@ func (c *configCheckCmd) check(s *console.Session) error {
 		}
 	}
 	if wrong > 0 {
-		return fmt.Errorf("%s: %s", c.File, status.Counted(int64(wrong), "mistake"))
+		return fmt.Errorf("%s: %s", c.File, status.Counted(int64(wrong), "error"))
 	}
 	found := "no mistakes, " + status.Counted(int64(len(settings.routes)), "route")
 	if settings.empty {

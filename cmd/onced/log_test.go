@@ -23,7 +23,7 @@ func TestWhyANodeEndsIsInItsLogAndItsExitStatus(t *testing.T) {
 		"as JSON, by the file":     {"serve --config " + inFile, "", 78, true},
 		"as text all the same":     {"serve --log-format=text --bogus", "json", 78, false},
 		"another command":          {"status --bogus", "json", 1, false},
-		"a mistake in a file":      {"config check " + inFile, "json", 1, false},
+		"an error in a file":       {"config check " + inFile, "json", 1, false},
 	} {
 		t.Run(name, func(t *testing.T) {
 			if tc.variable != "" {

@@ -57,7 +57,7 @@ func TestWrongUseIsOneLineThatNamesFaultAndFix(t *testing.T) {
 		"same peer twice":       {"serve --peers n1=127.0.0.1:7001,n1=127.0.0.1:7001", `peer n1 is listed twice`},
 		"peer address twice":    {"serve --peers n1=127.0.0.1:7001,n2=127.0.0.1:7001", `peer address 127.0.0.1:7001 is listed twice`},
 		"peers and join":        {"serve --join 127.0.0.1:7002 --peers n1=127.0.0.1:7001", `both --join and --peers`},
-		"all mistakes at once":  {"serve --ttl 1ms --lease 1ms", `--ttl 1ms: use 1s to 720h; --lease 1ms: use 100ms to 1h`},
+		"all errors at once":    {"serve --ttl 1ms --lease 1ms", `--ttl 1ms: use 1s to 720h; --lease 1ms: use 100ms to 1h`},
 		"key missing":           {"key get", `expected "<key>"`},
 		"namespace missing":     {"key cancel k", `missing flags: --namespace=NAME`},
 		"fence missing":         {"key renew k", `missing flags: --fence=UINT-64`},

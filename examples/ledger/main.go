@@ -133,7 +133,7 @@ func charge(ctx context.Context, operation string, o order) (string, error) {
 	defer res.Body.Close()
 	var made struct{ ID, Type string }
 	if err := json.NewDecoder(res.Body).Decode(&made); err != nil {
-		return "", fmt.Errorf("the processor answered %s: %w", res.Status, err)
+		return "", fmt.Errorf("the payment provider responded with %s: %w", res.Status, err)
 	}
 	aboutFirstCall := client.IsFirstCharge(ctx) || res.Header.Get("Idempotent-Replayed") == "true"
 	switch {
@@ -142,7 +142,7 @@ func charge(ctx context.Context, operation string, o order) (string, error) {
 	case res.StatusCode == http.StatusPaymentRequired, res.StatusCode == http.StatusBadRequest && aboutFirstCall && made.Type != "idempotency_error":
 		return "", nil // declined, or no such card
 	}
-	return "", fmt.Errorf("the processor answered %s", res.Status) // the card may have been charged
+	return "", fmt.Errorf("the payment provider responded with %s", res.Status) // the card may have been charged
 }
 
 const insertBooking = "INSERT INTO bookings (customer, order_id, charge, amount) VALUES ($1, $2, $3, $4) RETURNING id"

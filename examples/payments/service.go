@@ -41,7 +41,7 @@ const serviceSchema = `
 		begun     INTEGER NOT NULL DEFAULT 0,  -- Unix time
 		amount    INTEGER NOT NULL DEFAULT 0,
 		card      TEXT    NOT NULL DEFAULT '',
-		status    INTEGER NOT NULL DEFAULT 0,  -- with the answer, what the client gets
+		status    INTEGER NOT NULL DEFAULT 0,  -- with the next column, the response that the client gets
 		answer    BLOB    NOT NULL DEFAULT x''
 	);
 	CREATE TABLE IF NOT EXISTS bookings (      -- stands for the shop's own tables
@@ -266,7 +266,7 @@ func book(ctx context.Context, tx *sql.Tx, o operation) error {
 	}
 	var made charge
 	if err := json.Unmarshal(o.response, &made); err != nil {
-		return fmt.Errorf("read the processor's answer: %w", err)
+		return fmt.Errorf("read the payment provider's response: %w", err)
 	}
 	_, err := tx.ExecContext(ctx, `INSERT INTO bookings (operation, charge, amount) VALUES (?, ?, ?)`, o.name, made.ID, made.Amount)
 	return err
@@ -323,7 +323,7 @@ func (s *service) askProvider(ctx context.Context, o operation) (status int, res
 	case err != nil:
 		return 0, nil, err
 	case !isResult(res.StatusCode, response, o.first || res.Header.Get("Idempotent-Replayed") == "true"):
-		return 0, nil, fmt.Errorf("the processor answered %s: %s", res.Status, response)
+		return 0, nil, fmt.Errorf("the payment provider responded with %s: %s", res.Status, response)
 	}
 	return res.StatusCode, response, nil
 }

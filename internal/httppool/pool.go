@@ -333,7 +333,7 @@ func (c *connection) Write(b []byte) (int, error) {
 }
 
 // ErrCutOff means that a response may be incomplete (RFC 9112, section 9.8).
-var ErrCutOff = errors.New("the connection ended without close_notify: some of the answer may be missing")
+var ErrCutOff = errors.New("the connection ended without close_notify: some of the response may be missing")
 
 // Read turns an EOF under TLS into ErrCutOff. A server ends TLS with the message close_notify, and
 // crypto/tls reads nothing after it. So an EOF here means that the connection was cut. crypto/tls

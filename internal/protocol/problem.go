@@ -128,7 +128,7 @@ var (
 		Detail: "a quorum of the nodes did not respond in time: send the same request again, with the same key",
 		Help:   "The node or gateway is not ready, a quorum did not respond in time, or a dependency such as `caller-url` is down. Retry with the same key, at another node if you can."})
 	QuotaExceeded = define(Problem{Slug: "quota-exceeded", Title: "Storage quota exceeded", Status: http.StatusInsufficientStorage,
-		Detail: "the store has reached its maximum size: new keys are refused until there is room, and nothing was claimed. Retries of known keys still work",
+		Detail: "the store has reached its maximum size: new keys are refused until there is free space, and nothing was claimed. Retries of known keys still work",
 		Help:   "The store has reached `max-store`, so new keys and some deletes are refused. Raise the limit, or wait until keys expire."})
 	LoopDetected = define(Problem{Slug: "loop-detected", Title: "Proxy loop detected", Status: http.StatusLoopDetected,
 		Detail: "the upstream sends requests back to this gateway: set the upstream to the service itself",

@@ -76,7 +76,7 @@ func (c *conn) Read(b []byte) (int, error) {
 func (c *conn) Write(b []byte) (n int, err error) {
 	c.changed.L.Lock()
 	defer c.changed.L.Unlock()
-	for ; ; c.awaitRoom() {
+	for ; ; c.awaitSpace() {
 		switch {
 		case c.closed:
 			return n, c.opError("write", net.ErrClosed)
@@ -96,8 +96,8 @@ func (c *conn) Write(b []byte) (n int, err error) {
 	}
 }
 
-// awaitRoom waits for any change, at most until writeDeadline. The caller holds the lock.
-func (c *conn) awaitRoom() {
+// awaitSpace waits for any change, at most until writeDeadline. The caller holds the lock.
+func (c *conn) awaitSpace() {
 	if !c.writeDeadline.IsZero() {
 		defer time.AfterFunc(time.Until(c.writeDeadline), func() { c.change(func() {}) }).Stop()
 	}
