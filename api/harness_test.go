@@ -315,7 +315,7 @@ func newService(t testing.TB, change ...func(*Config)) *service {
 	return s
 }
 
-// response is the response to a request.
+// response is an HTTP response that a test has received.
 type response struct {
 	t      testing.TB
 	status int

@@ -53,7 +53,7 @@
 // record the response for 5 minutes. Once that succeeds, retries get the response.
 //
 // A handler must write its response, at least with WriteHeader. If it writes nothing, the outcome is
-// unknown too, because a framework may still respond for it. The client gets that response, or 200.
+// unknown too, because a framework may still write a response afterwards. The client gets that, or 200.
 //
 // To settle a key means to establish what happened to such a request. [MiddlewareConfig] decides
 // what a retry gets after an unknown outcome:

@@ -411,7 +411,7 @@ func TestOneRunOfManyClients(t *testing.T) {
 		release()
 		wg.Wait()
 		if runs := one.runs.Load() + two.runs.Load(); runs != 1 || first != 1 {
-			t.Errorf("it ran %d times, and %d responds are not replays", runs, first)
+			t.Errorf("it ran %d times, and %d responses are not replays", runs, first)
 		}
 	})
 }

@@ -16,7 +16,7 @@ import (
 //
 //	Begin      replays a retry from this node's own state, and waits for a key that is in flight
 //	           A new key then waits in line
-//	Propose    is the entry for all other commands
+//	Propose    replaces Begin for all other commands
 //	commit     finds the leader, and repeats the command until its outcome is certain
 //	send       gives it to the proposer of this node, or to that of the leader (package rpc, serve.go)
 //	proposer   packs commands into one log entry, which every node applies (package fsm)

@@ -24,7 +24,7 @@ type ping struct {
 	AwaitsClocks bool `json:"awaits_clocks,omitempty"`
 	// Gateways asks for the gateways that have reported to the peer.
 	Gateways bool `json:"gateways,omitempty"`
-	// Uses says when each token was last used, as far as the sender knows. The peer responds likewise.
+	// Uses says when each token was last used, as far as the sender knows. The peer sends back what it knows.
 	Uses *TokenUses `json:"uses,omitempty"`
 	// Candidacy asks for a pre-vote: would the peer vote for the sender in the next term?
 	Candidacy *election.Candidacy `json:"candidacy,omitempty"`

@@ -79,7 +79,7 @@ func (n *Node) handleFrame(w *frames.Writer, f frames.Frame, in incoming) error 
 }
 
 // takeCommand proposes a command that a peer has encoded. If this node does not lead, it responds with
-// notApplied, and the peer looks for the leader. Two kinds of commands always get that response:
+// rpc.NotApplied, and the peer looks for the leader. Two kinds of commands always get that response:
 //
 //   - One that this binary does not understand. In the log it would stop every node of this
 //     release. A newer leader may take it.

@@ -35,7 +35,7 @@ type step struct {
 	Then *outcome
 }
 
-// outcome is the outcome of the work. A service may also answer with a status.
+// outcome is the outcome of the work. A service may also respond with a status.
 type outcome struct {
 	Value       any  `json:"value"`
 	Fail        bool `json:"fail"`

@@ -95,7 +95,7 @@ type (
 		Round int // counts this candidate's tries to get a quorum (round.go)
 		Candidacy
 	}
-	// Respond responds to Asked or RaftAsked.
+	// Respond gives this node's pre-vote to the candidate, after Asked or RaftAsked.
 	Respond struct{ PreVote PreVote }
 	// Stand makes raft stand for election, if Term is still its term.
 	Stand struct{ Term uint64 }

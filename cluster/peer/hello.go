@@ -58,7 +58,7 @@ func (t *Transport) describeSelf(askerHasCluster bool) hello {
 }
 
 // CheckPeers asks every other node whether it has stored the same cluster as this
-// node. The error says which have not, or do not respond. If a peer responds that this node
+// node. The error says which have not, or do not respond. If a peer reports that this node
 // was removed, Config.OnRemoved is called.
 func (t *Transport) CheckPeers(ctx context.Context) error {
 	self := t.localState()
@@ -81,7 +81,7 @@ func (t *Transport) askOthers(ctx context.Context, self local) []error {
 	return responses
 }
 
-// checkFormed returns nil if peer responds that it has stored the same cluster as this node.
+// checkFormed returns nil if peer reports that it has stored the same cluster as this node.
 func (t *Transport) checkFormed(ctx context.Context, peer node) error {
 	h, err := t.askHello(ctx, peer)
 	if err != nil {
@@ -116,7 +116,7 @@ func (t *Transport) RegisteredAddr() string {
 }
 
 // CheckPlace returns an error if this node's data directory is in the wrong place: at the
-// addresses of most peers, nodes respond that they belong to another cluster. Waiting does not
+// addresses of most peers, nodes report that they belong to another cluster. Waiting does not
 // help then. It returns nil once a node of the same cluster responds, or when ctx ends.
 func (t *Transport) CheckPlace(ctx context.Context) error {
 	for {

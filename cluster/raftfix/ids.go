@@ -15,7 +15,7 @@ import (
 //
 //	n5 has moved from A to B. The leader dials A, and finds n5 at B, as its --peers say
 //	n4 moves to A. The leader sends n4's messages over the idle connections "to A"
-//	n5 responds for itself and for n4, so the leader and n5 pass for three of five nodes
+//	n5 acknowledges both its own and n4's messages, so the leader and n5 pass for three of five nodes
 //
 // And a node stores its vote as the candidate's own address (EncodePeer). If n2 and n3 both listen on
 // 0.0.0.0:7001, a vote for n3 is also given to n2, whatever its log. Then both lead in one term.

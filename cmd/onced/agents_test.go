@@ -127,8 +127,8 @@ func (s *shop) place(w http.ResponseWriter) {
 	fmt.Fprintf(w, `{"id":"session_%d","status":"ready_for_payment"}`, order)
 }
 
-// responds has the service respond with f from now on. nil: it places orders.
-func (s *shop) responds(f http.HandlerFunc) {
+// setHandler makes f handle the service's requests from now on. With nil, the service places orders.
+func (s *shop) setHandler(f http.HandlerFunc) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.respond = f
@@ -155,7 +155,7 @@ func (s *shop) placed() int {
 func (s *shop) holds(send func()) (release func()) {
 	s.t.Helper()
 	arrived, released, responded := make(chan struct{}), make(chan struct{}), make(chan struct{})
-	s.responds(func(w http.ResponseWriter, _ *http.Request) {
+	s.setHandler(func(w http.ResponseWriter, _ *http.Request) {
 		close(arrived)
 		<-released
 		s.place(w)
@@ -361,7 +361,7 @@ func TestACP(t *testing.T) {
 		release := s.holds(func() { agent.send(create("flight", cart)) })
 		agent.send(create("flight", cart)).wantsError(409, "message", refusal("idempotency_in_flight")).wantsRetryAfter()
 		release()
-		s.responds(nil)
+		s.setHandler(nil)
 		agent.send(create("flight", cart)).wants(201)
 	})
 	t.Run("6.6 a response is kept for a day", func(t *testing.T) {
@@ -370,30 +370,30 @@ func TestACP(t *testing.T) {
 	})
 	t.Run("a new token is tried", func(t *testing.T) {
 		agent := agentOf(t)
-		s.responds(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusUnauthorized) })
+		s.setHandler(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusUnauthorized) })
 		agent.send(create("token", cart)).wants(401)
-		s.responds(nil)
+		s.setHandler(nil)
 		agent.send(create("token", cart)).wants(201)
 	})
 	t.Run("a 5xx is kept while the service cannot be asked", func(t *testing.T) {
 		agent := agentOf(t)
-		s.responds(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) })
+		s.setHandler(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) })
 		first := agent.send(create("kept", cart)).wants(500)
-		s.responds(nil)
+		s.setHandler(nil)
 		agent.send(create("kept", cart)).repeats(first)
 	})
 
 	s.configure(strings.ReplaceAll(s.block, "#", "")) // as the page says
 	t.Run("6.5 a 5xx is not kept", func(t *testing.T) {
 		agent := agentOf(t)
-		s.responds(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) })
+		s.setHandler(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusInternalServerError) })
 		s.settles("none")
 		agent.send(create("5xx", cart)).wantsError(503, "message", map[string]string{"type": "service_unavailable", "code": "upstream_failed"}).wantsRetryAfter()
-		s.responds(nil)
+		s.setHandler(nil)
 		agent.send(create("5xx", cart)).wants(201)
 		s.placed()
 		// Here the service has charged before it failed.
-		s.responds(func(w http.ResponseWriter, _ *http.Request) {
+		s.setHandler(func(w http.ResponseWriter, _ *http.Request) {
 			s.place(httptest.NewRecorder())
 			w.WriteHeader(http.StatusInternalServerError)
 		})
@@ -403,7 +403,7 @@ func TestACP(t *testing.T) {
 		if n := s.placed(); n != 1 {
 			t.Errorf("the customer was charged %d times", n)
 		}
-		s.responds(nil)
+		s.setHandler(nil)
 	})
 }
 
@@ -473,11 +473,11 @@ func TestUCP(t *testing.T) {
 		}
 		release()
 		(<-retry).wants(201)
-		s.responds(nil)
+		s.setHandler(nil)
 	})
 	t.Run("a wrong signature is not final", func(t *testing.T) {
 		agent := agentOf(t)
-		s.responds(func(w http.ResponseWriter, r *http.Request) {
+		s.setHandler(func(w http.ResponseWriter, r *http.Request) {
 			if r.Header.Get("Signature") != good {
 				w.WriteHeader(http.StatusUnauthorized)
 				return
@@ -488,14 +488,14 @@ func TestUCP(t *testing.T) {
 		forged.send(create("signature", cart)).wants(401)
 		first := agent.send(create("signature", cart)).wants(201)
 		forged.send(create("signature", cart)).repeats(first) // which only the service could refuse
-		s.responds(nil)
+		s.setHandler(nil)
 	})
 	t.Run("an error that comes before any work is not final", func(t *testing.T) {
 		agent := agentOf(t)
 		for _, status := range []int{400, 401, 403, 422, 424} { // those of the overview, Error Codes
-			s.responds(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(status) })
+			s.setHandler(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(status) })
 			agent.send(create(fmt.Sprint(status), cart)).wants(status)
-			s.responds(nil)
+			s.setHandler(nil)
 			agent.send(create(fmt.Sprint(status), cart)).wants(201)
 		}
 	})
@@ -507,9 +507,9 @@ func TestUCP(t *testing.T) {
 		s.configure(strings.ReplaceAll(s.block, "#", "")) // as the page says
 		agent := agentOf(t)
 		s.settles("none")
-		s.responds(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusServiceUnavailable) })
+		s.setHandler(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusServiceUnavailable) })
 		agent.send(create("away", cart))
-		s.responds(nil)
+		s.setHandler(nil)
 		agent.send(create("away", cart)).wants(201)
 	})
 	t.Run("nothing runs if the store fails", func(t *testing.T) {

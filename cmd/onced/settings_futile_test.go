@@ -208,9 +208,9 @@ func TestTheRouteForWebhooks(t *testing.T) {
 		t.Errorf("four endpoints got the event %d times", n)
 	}
 	for _, status := range []int{300, 301, 405, 410, 419, 500} {
-		s.responds(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(status) })
+		s.setHandler(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(status) })
 		deliver("stripe", "evt_2", status)
 	}
-	s.responds(nil)
+	s.setHandler(nil)
 	deliver("stripe", "evt_2", 201)
 }

@@ -375,7 +375,7 @@ func (o operation) send(w http.ResponseWriter, status int) {
 	_, _ = w.Write(o.response) // the client may have disconnected
 }
 
-// unknown responds that the card may have been charged. After a 408, onced asks for the outcome. It
+// unknown sends a 408, which says that the card may have been charged. Then onced asks for the outcome. It
 // would record any other marked error, and every retry would get that.
 func unknown(w http.ResponseWriter, err error) {
 	log.Println("an outcome is not known yet:", err)

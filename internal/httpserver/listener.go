@@ -130,7 +130,7 @@ type secureConn struct {
 }
 
 // handshake runs the TLS handshake. If the port only accepts TLS, and the client speaks plain text,
-// it responds that the client must use https.
+// it tells the client to use https.
 func (c *secureConn) handshake() error {
 	if stateOf(c.client.tcp).closed && firstByte(c.client.tcp) == cert.RecordHandshake { // this client can never finish it
 		return io.EOF

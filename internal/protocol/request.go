@@ -210,7 +210,7 @@ func RequestToCancel(r *http.Request, body []byte) (*http.Request, error) {
 	return &request, nil
 }
 
-// SendCancelled responds that a key is cancelled. sent is the key as the client sent it, and left is
+// SendCancelled tells the client that a key is cancelled. sent is the key as the client sent it, and left is
 // how long it stays cancelled.
 func SendCancelled(w http.ResponseWriter, sent string, left time.Duration, pages Pages) {
 	h := w.Header()

@@ -5,8 +5,8 @@ import (
 	"strconv"
 )
 
-// LedgerHeader carries the mark, by which a service's ledger tells its own responses from those of the
-// code around it. The mark names the status that the ledger chose. Clients never get it.
+// LedgerHeader is called the mark: a service's ledger sets this header to the status that it chose, such as
+// "Onced-Ledger: 201", to tell its own responses from those of the code around it. Clients never get it.
 const LedgerHeader = "Onced-Ledger"
 
 // MarkNamesNoStatus says what to do about a service whose mark is "1".

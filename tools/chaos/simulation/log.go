@@ -110,7 +110,7 @@ func (l logStore) DeleteRange(low, high uint64) error {
 	}
 	switch {
 	case low <= first && high >= last: // everything
-		*log = entries{syncedMark: log.syncedMark}
+		*log = entries{syncedHighWater: log.syncedHighWater}
 		return nil
 	case low <= first: // the beginning
 		n := int(high - first + 1)

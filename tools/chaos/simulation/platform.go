@@ -57,7 +57,7 @@ func (pl platform) Log(o logstore.Options) (*logstore.Store, error) {
 			}
 		}
 	}
-	return logstore.New(logStore{pl.disk, onStore}, markFile{pl.disk}, o)
+	return logstore.New(logStore{pl.disk, onStore}, highWaterFile{pl.disk}, o)
 }
 
 // Stable implements cluster.Platform.

@@ -463,7 +463,7 @@ func (w *world) readBack() {
 		_, ttl, _ := keySettings(n)
 		get := reader.do(&call{verb: "get", key: key, ttl: ttl}, request{method: http.MethodGet, path: keyPath(key, "")})
 		if !get.decided() {
-			w.violate("with all well again %s does not respond for %s", get.node, key)
+			w.violate("after all faults have ended, %s gives no definite response to a GET of key %s", get.node, key)
 			return
 		}
 		reader.create(n)

@@ -15,7 +15,7 @@ import (
 // This file tells a node's success from that of another server. A proxy in maintenance gives 200 and a web
 // page to every request, and `onced token revoke` must not report success then.
 
-// success is what a node responds if a call succeeds.
+// success describes a node's response to a call that succeeds.
 type success struct {
 	call      *regexp.Regexp // it matches "METHOD /path"
 	member    string         // a member of the JSON object in the body, or "" if there is never a body
@@ -40,7 +40,7 @@ var successes = []success{
 	{regexp.MustCompile(`^GET /resources/|^POST /create$`), "data", false},
 }
 
-// checkSuccess returns an error unless res, a 2xx of addr, is what a node responds to r. The caller can still read the body.
+// checkSuccess returns an error unless res, a 2xx of addr, is a node's response to r. The caller can still read the body.
 func checkSuccess(addr string, r nodeRequest, res *http.Response) error {
 	fromNode, err := isFromNode(r, res)
 	if err != nil {
