@@ -9,7 +9,6 @@ import (
 
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/fsm/store"
-	keystore "github.com/onced/onced/fsm/store"
 )
 
 // dueCheck checks, after each commit of a store, what the sweep takes on trust (fsm/standalone.go): an entry
@@ -89,7 +88,7 @@ func stored[T any, Message interface {
 		return nil
 	}
 	m := Message(new(T))
-	if err := m.UnmarshalVT(value[keystore.HeaderSize:]); err != nil {
+	if err := m.UnmarshalVT(value[store.HeaderSize:]); err != nil {
 		panic(err) // the simulation never damages a store
 	}
 	return m
