@@ -83,7 +83,7 @@ type Response struct {
 var errMalformed = errors.New("a frame of the link is malformed")
 
 // appendHead encodes what comes before a body: status (2 bytes), flag (1), length of header (1), and
-// header. For a Request these are 0, Failover and Prefer; for an Response, Status, CutOff and Headers.
+// header. For a Request these are 0, Failover and Prefer; for a Response, Status, CutOff and Headers.
 func appendHead(b []byte, status int, flag bool, header string) []byte {
 	b = append(binary.BigEndian.AppendUint16(b, uint16(status)), 0, byte(len(header)))
 	if flag {
