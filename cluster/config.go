@@ -150,6 +150,9 @@ func checkAddr(addr string) error {
 	if host, _, err := net.SplitHostPort(addr); err == nil && host == "" {
 		return fmt.Errorf("%q has no host: other nodes must be able to connect to this address", addr)
 	}
+	if len(addr) > limits.MaxKey {
+		return fmt.Errorf("%.40q… has %d bytes: use at most %d", addr, len(addr), limits.MaxKey)
+	}
 	return checkPort(addr)
 }
 

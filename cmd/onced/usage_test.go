@@ -47,6 +47,7 @@ func TestWrongUseIsOneLineThatNamesFaultAndFix(t *testing.T) {
 		"http everywhere":       {"serve --http-addr :8001", `--http-addr :8001 can be reached by other hosts`},
 		"http by name":          {"serve --http-addr example.com:8001", `can be reached by other hosts`},
 		"raft beyond loopback":  {"serve --raft-addr 10.0.0.1:7001", `--raft-addr 10.0.0.1:7001 can be reached by other hosts`},
+		"raft address too long": {"serve --insecure --raft-advertise " + strings.Repeat("a", 251) + ":7001", `has 256 bytes: use at most 255`},
 		"raft everywhere":       {"serve --insecure --raft-addr :7001", `has no host: other nodes must be able to connect to this address. To listen on all interfaces, also set --raft-advertise`},
 		"raft told nowhere":     {"serve --insecure --raft-addr :7001 --raft-advertise [::]:7001", `--raft-advertise: [::]:7001 is a wildcard address`},
 		"how to go beyond":      {"serve --http-addr 10.0.0.1:8001", `use 127.0.0.1, or --insecure`},
