@@ -67,6 +67,9 @@ func (r *trial) tryStrictLogin() {
 				cookie = set
 			}
 			status = a.status
+			if r.configs[1].resolved.MaxResponse < 100 && strings.Contains(a.body, `"original_status":201`) {
+				status = http.StatusCreated // the response came from an outcome check, and was too large to keep
+			}
 		}
 		r.judge(o)
 		return status
