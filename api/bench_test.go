@@ -1,6 +1,7 @@
 package api
 
 import (
+	"fmt"
 	"net/http"
 	"net/http/httptest"
 	"strconv"
@@ -44,7 +45,11 @@ func BenchmarkCreate(b *testing.B) {
 func BenchmarkReplayOfCreate(b *testing.B) { benchmark(b, "/create", signUpRequest) }
 
 func BenchmarkReplayOfALargeCreate(b *testing.B) {
-	benchmark(b, "/create", `{"idempotencyKey":"k","data":"`+strings.Repeat("large ", 2000)+`"}`)
+	var items []string
+	for i := range 9000 { // 900 kB
+		items = append(items, fmt.Sprintf(`{"sku":"S-%07d","name":"Zoë's item %d","price":%d.99,"tags":["new","eu"],"in_stock":true}`, i*7919, i, i%500))
+	}
+	benchmark(b, "/create", `{"idempotencyKey":"k","data":{"items":[`+strings.Join(items, ",")+`]}}`)
 }
 
 func BenchmarkClaimInFlight(b *testing.B) {

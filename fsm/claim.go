@@ -48,7 +48,7 @@ func (t *transaction) takeOver(s slot, c *Command) (*Outcome, error) {
 }
 
 // ReusedBy reports whether c uses the key of x for another request: one through another API (Surface),
-// or with another fingerprint. FormerFingerprint is the one that release 0.3.0 gives the same request.
+// or with another fingerprint. FormerFingerprint is a second one of the same request, such as that of release 0.3.0.
 func (x *Record) ReusedBy(c *Command) bool {
 	if x.Withheld == Withheld_AS_CANCELLED || x.isStandIn() { // both hold for every request under the key
 		return false

@@ -67,7 +67,7 @@ func (t *transaction) completedRecord(c *Command, response *Response) *Record {
 	rec := &Record{
 		Surface:           c.Surface,           // the API that the key is used with
 		Fingerprint:       c.Fingerprint,       // a hash that tells a retry from another request
-		FormerFingerprint: c.FormerFingerprint, // that of a gateway of release 0.3.0, if it differs
+		FormerFingerprint: c.FormerFingerprint, // a second hash that identifies the same request
 		Fence:             t.nextFence(),
 		Attempt:           1,
 		RequestId:         c.RequestId, // identifies the command, and its copies

@@ -1802,6 +1802,7 @@ type Command struct {
 	MayHaveRun bool `protobuf:"varint,31,opt,name=may_have_run,json=mayHaveRun,proto3" json:"may_have_run,omitempty"`
 	// CLAIM, from level 6 on: the fingerprint that this request gets from a gateway of release 0.3.0,
 	// or from one that compares bodies byte by byte. Such a gateway may get the retry.
+	// CREATE with large data: the hash of that data as it was sent (api/create.go).
 	FormerFingerprint []byte `protobuf:"bytes,32,opt,name=former_fingerprint,json=formerFingerprint,proto3" json:"former_fingerprint,omitempty"`
 	// CLAIM and CANCEL, from level 7 on: ids of further subjects, which are checked but not stored.
 	OtherSubjects [][]byte `protobuf:"bytes,33,rep,name=other_subjects,json=otherSubjects,proto3" json:"other_subjects,omitempty"`

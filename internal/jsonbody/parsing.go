@@ -44,7 +44,7 @@ func NewParseBudget(size int64) *ParseBudget {
 }
 
 // Do calls parse once there is memory to parse a body of bodySize bytes. The wait has no timeout, so parse
-// must only compute, and must not call Do. Another budget must count whatever the caller holds meanwhile:
+// must not wait for other requests or nodes, nor call Do. Another budget must count whatever the caller holds meanwhile:
 // 600 callers that each wait with 1 MB hold 600 MB.
 func (b *ParseBudget) Do(bodySize int, parse func()) {
 	defer yield.After(bodySize) // last, when the memory is free again
