@@ -23,7 +23,7 @@ import (
 type TextWriter struct{ To io.Writer }
 
 func (w TextWriter) Write(p []byte) (int, error) {
-	if _, err := io.WriteString(w.To, escapeControls(string(p), "\n\t")); err != nil {
+	if _, err := w.To.Write(escapeControls(p, "\n\t")); err != nil {
 		return 0, err
 	}
 	return len(p), nil
@@ -35,30 +35,34 @@ func IsTerminal(stream any) bool {
 }
 
 // isControl reports whether a terminal may do anything else with r than to show it.
-func isControl(r rune) bool { return unicode.In(r, unicode.Cc, unicode.Cf, unicode.Zl, unicode.Zp) }
+func isControl(r rune) bool {
+	return unicode.IsControl(r) || r == '\u2028' || r == '\u2029' || unicode.Is(unicode.Cf, r)
+}
 
 // escapeControls writes control characters as JSON does, except for those in keep. A byte that is
 // not UTF-8 becomes U+FFFD.
-func escapeControls(s, keep string) string {
-	if !utf8.ValidString(s) {
-		s = string([]rune(s))
-	}
-	var out strings.Builder
+func escapeControls(s []byte, keep string) []byte {
+	var out []byte
 	copied := 0
-	for i, r := range s {
-		if r >= ' ' && r <= '~' || !isControl(r) || strings.ContainsRune(keep, r) { // the first test is for speed
+	for i := 0; i < len(s); i++ {
+		if s[i] >= ' ' && s[i] <= '~' { // for speed
 			continue
 		}
-		out.WriteString(s[copied:i])
-		for _, unit := range utf16.AppendRune(nil, r) {
-			fmt.Fprintf(&out, `\u%04x`, unit)
+		r, size := utf8.DecodeRune(s[i:])
+		if r == utf8.RuneError && size == 1 {
+			out, copied = utf8.AppendRune(append(out, s[copied:i]...), r), i+size
+		} else if isControl(r) && !strings.ContainsRune(keep, r) {
+			out, copied = append(out, s[copied:i]...), i+size
+			for _, unit := range utf16.AppendRune(nil, r) {
+				out = fmt.Appendf(out, `\u%04x`, unit)
+			}
 		}
-		copied = i + utf8.RuneLen(r)
+		i += size - 1
 	}
 	if copied == 0 {
 		return s
 	}
-	return out.String() + s[copied:]
+	return append(out, s[copied:]...)
 }
 
 // NewTable begins a table with this heading. Tabs separate its columns, and Flush prints it.
@@ -69,7 +73,7 @@ func NewTable(w io.Writer, heading string) *tabwriter.Writer {
 }
 
 // Cell returns s for a table, where a tab would begin another column, and a line break a row.
-func Cell(s string) string { return escapeControls(s, "") }
+func Cell(s string) string { return string(escapeControls([]byte(s), "")) }
 
 // ShellQuoted returns s as one word for a shell. Text with control characters gets the form
 // $'a\x09b', which bash, zsh and ksh read.

@@ -4,6 +4,7 @@ import (
 	"os/exec"
 	"strings"
 	"testing"
+	"unicode"
 )
 
 func TestThePathToPasteIsOneWord(t *testing.T) {
@@ -26,6 +27,14 @@ func TestTextWriterChangesOnlyControlsAndInvalidBytes(t *testing.T) {
 		var out strings.Builder
 		if n, err := (TextWriter{&out}).Write([]byte(in)); n != len(in) || err != nil || out.String() != want {
 			t.Errorf("%q is written as %q (%d, %v), want %q", in, &out, n, err, want)
+		}
+	}
+}
+
+func TestControlsAreFourCategoriesOfUnicode(t *testing.T) {
+	for r := range unicode.MaxRune + 1 {
+		if want := unicode.In(r, unicode.Cc, unicode.Cf, unicode.Zl, unicode.Zp); isControl(r) != want {
+			t.Errorf("isControl(%U) is not %t", r, want)
 		}
 	}
 }
