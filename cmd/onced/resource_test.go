@@ -205,6 +205,23 @@ func TestResourceCommandsBelieveNoOtherProgram(t *testing.T) {
 	}
 }
 
+func TestAMalformedPageIsNotFromANode(t *testing.T) {
+	for _, page := range []string{`{"resources":null}`, `{"resources":7}`, `{"resources":[],"next":7}`, `{"resources":[<p>`, `{"resources":[`, `{"resources":[]}<p>`} {
+		r := &resourceRig{T: t, addr: newStandIn(t, 200, page).addr()}
+		r.fails("list", "not from a node: check --addr")
+		r.fails("find email a", "not from a node: check --addr")
+	}
+}
+
+func TestABrokenConnectionIsNoMalformedPage(t *testing.T) {
+	r := &resourceRig{T: t}
+	r.addr = r.listen(func(w http.ResponseWriter, _ *http.Request) {
+		w.Header().Set("Content-Length", "100")
+		fmt.Fprint(w, `{"resources":[{"id":`)
+	})
+	r.fails("list", "read response")
+}
+
 func TestAnUnknownPathIsNoMissingResource(t *testing.T) {
 	r := newResourceRig(t)
 	r.addr = r.listen(func(w http.ResponseWriter, req *http.Request) {
