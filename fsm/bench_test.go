@@ -166,6 +166,7 @@ func BenchmarkListOfARareState(b *testing.B) {
 		for i := range 20_000 {
 			r.do(create(fmt.Sprint(i), fmt.Sprint(i), key(fmt.Sprint(i))))
 		}
+		r.do(claim("elsewhere", namespace("other"))) // so that the counters do not rule out a claim
 		for _, state := range []State{State_CLAIMED, State_CANCELLED} {
 			b.Run(state.String(), func(b *testing.B) {
 				for b.Loop() {

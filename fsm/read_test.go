@@ -109,6 +109,27 @@ func TestList(t *testing.T) {
 	}
 }
 
+func TestAListOfARareStateDecodesNoCompletedRecord(t *testing.T) {
+	r := newRig(t)
+	for i := range 1000 {
+		r.do(create(fmt.Sprint(i), fmt.Sprint(i), key(fmt.Sprint(i))))
+	}
+	r.do(claim("x", key("claimed")))
+	r.do(claim("y", key("alike"))) // completed, with the bytes that mark a cancelled record in its body
+	r.do(command(Kind_COMPLETE, "c", []change{key("alike"), fenced(1002), responding(string(cancelledField))}))
+	r.do(cancel("z", key("cancelled")))
+	for state, want := range map[State]int{State_CLAIMED: 1, State_UNKNOWN: 0, State_CANCELLED: 1} {
+		allocations := testing.AllocsPerRun(3, func() {
+			if listed, _, err := r.List("ns", ListQuery{State: state, Limit: 10}); err != nil || len(listed) != want {
+				t.Errorf("%v: listed are %v, %v", state, listed, err)
+			}
+		})
+		if allocations > 3000 { // decoding takes 10 for each record
+			t.Errorf("%v: the list made %v allocations", state, allocations)
+		}
+	}
+}
+
 func TestListShowsWhatLookupDoes(t *testing.T) {
 	r := newRig(t)
 	r.do(claim("A", key("lapsed")))
