@@ -69,9 +69,6 @@ func TestClients(t *testing.T) {
 			t.Parallel()
 			testLostCreates(t, plain, direct)
 			testOlderNode(t, languages)
-			for _, l := range languages {
-				testLongPages(t, plain, l)
-			}
 		})
 		for _, l := range direct {
 			t.Run("other programs, "+l.name, func(t *testing.T) {

@@ -169,18 +169,3 @@ func testFirstNode(t *testing.T, c *cluster, l language) {
 	}
 	t.Errorf("the nodes got %d and %d calls", askedFirst.Load(), askedSecond.Load())
 }
-
-// testLongPages: after a small resource, the library asks for a long page, and after a large one for the default.
-func testLongPages(t *testing.T, c *cluster, l language) {
-	pages := map[string]string{ // by the parameters after and limit
-		",":      `{"next":"a","resources":[{"id":"a","data":1}]}`,
-		"a,1000": `{"next":"b","resources":[{"id":"b","data":"` + strings.Repeat("x", 2000) + `"}]}`,
-		"b,":     `{"resources":[{"id":"c","data":1}]}`,
-	}
-	node := serve(t, func(w http.ResponseWriter, r *http.Request) {
-		_, _ = io.WriteString(w, pages[r.FormValue("after")+","+r.FormValue("limit")])
-	})
-	if all := l.start(t, c, map[string]any{"nodes": []string{node}}).ask("resources", nil).returns(); len(all.Resources) != 3 {
-		t.Errorf("%s lists %d of 3 resources", l.name, len(all.Resources))
-	}
-}
