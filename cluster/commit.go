@@ -15,6 +15,7 @@ import (
 	"github.com/onced/onced/cluster/rpc"
 	"github.com/onced/onced/cluster/state"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/shed"
 )
 
 // MaxCommand is the length of the longest encoded command, in bytes. It is 64 KiB less than a
@@ -32,7 +33,8 @@ type committer struct {
 	peers    *peer.Transport
 	conns    *rpc.Conns
 	pinger   *pinger
-	cutOff   func() bool   // Node.CutOff
+	cutOff   func() bool // Node.CutOff
+	retries  *shed.Turns
 	level    atomic.Uint32 // a feature level that the cluster has reached
 }
 
@@ -95,10 +97,20 @@ func (cm *committer) commit(ctx context.Context, c *fsm.Command) (rpc.Result, er
 		default:
 			return r, nil
 		}
-		if cm.backOff(ctx, tries, changed) != nil {
+		if cm.awaitNextTry(ctx, leader, tries, changed) != nil {
 			return rpc.Result{}, &unavailable{maybeApplied: maybeApplied}
 		}
 	}
+}
+
+// awaitNextTry keeps the commands that wait, of which there may be thousands, from delaying the election that they
+// wait for. They do not poll while there is no leader, and then they take turns, so that raft's messages go first.
+func (cm *committer) awaitNextTry(ctx context.Context, leader string, tries int, changed <-chan struct{}) error {
+	defer cm.retries.Await()
+	if leader == "" {
+		return cm.await(ctx, nil, changed)
+	}
+	return cm.backOff(ctx, tries, changed)
 }
 
 // encode sets c.NotAfter, the caller's deadline in cluster time, and c.Term, and encodes c.

@@ -14,6 +14,7 @@ import (
 
 	"github.com/onced/onced/cluster/rpc"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/shed"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
 )
@@ -402,4 +403,15 @@ func cutOffAFollower(t *testing.T) {
 	eventually.True(t, "the unused grant to be released", func() bool { return c.read(other, "given-up") == nil })
 	eventually.True(t, "the node to be done with the used grant", func() bool { return node.committer.releaseUnused(movedOn.RequestId, movedOn.Place(nil)) })
 	c.complete(other, "moved-on", grant.Record.Fence, "response")
+}
+
+func TestACommandDoesNotPollWhileThereIsNoLeader(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cm := &committer{process: &process{context: t.Context()}, retries: shed.NewTurns(1)}
+		changed, start := make(chan struct{}), time.Now()
+		time.AfterFunc(time.Minute, func() { close(changed) })
+		if err := cm.awaitNextTry(t.Context(), "", 0, changed); err != nil || time.Since(start) != time.Minute {
+			t.Errorf("it tries again after %v (%v), but a leader is elected after a minute", time.Since(start), err)
+		}
+	})
 }

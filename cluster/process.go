@@ -79,8 +79,13 @@ func sleep(ctx context.Context, d time.Duration) bool {
 // from trying at the same moment. The wait ends early when changed is closed. After an error the
 // caller must give up.
 func (p *process) backOff(ctx context.Context, tries int, changed <-chan struct{}) error {
+	return p.await(ctx, time.After((5*time.Millisecond+rand.N(15*time.Millisecond))<<min(tries, 4)), changed)
+}
+
+// await waits for timer or changed, either of which may be nil. After an error the caller must give up.
+func (p *process) await(ctx context.Context, timer <-chan time.Time, changed <-chan struct{}) error {
 	select {
-	case <-time.After((5*time.Millisecond + rand.N(15*time.Millisecond)) << min(tries, 4)):
+	case <-timer:
 	case <-changed:
 	case <-ctx.Done():
 	case <-p.context.Done():

@@ -88,8 +88,15 @@ func (l *raftLeader) get() (string, <-chan struct{}) {
 
 func (l *raftLeader) set(id string) {
 	l.mu.Lock()
-	defer l.mu.Unlock()
 	l.id = id
+	l.mu.Unlock()
+	l.wake()
+}
+
+// wake makes the goroutines that wait for a change look again.
+func (l *raftLeader) wake() {
+	l.mu.Lock()
+	defer l.mu.Unlock()
 	close(l.changed)
 	l.changed = make(chan struct{})
 }

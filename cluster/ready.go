@@ -153,6 +153,7 @@ func (n *Node) noteRemoved(by *peer.Refusal) {
 	if !n.ready.removed.Swap(true) {
 		n.log.Warn("this node was removed from its cluster, and refuses all requests", "by the word of", by.By)
 		n.waiters.wakeAll()
+		n.raft.leader.wake()
 	}
 }
 
