@@ -97,20 +97,25 @@ func (cm *committer) commit(ctx context.Context, c *fsm.Command) (rpc.Result, er
 		default:
 			return r, nil
 		}
-		if cm.awaitNextTry(ctx, leader, tries, changed) != nil {
+		if cm.awaitNextTry(ctx, c, leader, tries, changed) != nil {
 			return rpc.Result{}, &unavailable{maybeApplied: maybeApplied}
 		}
 	}
 }
 
 // awaitNextTry keeps the commands that wait, of which there may be thousands, from delaying the election that they
-// wait for. They do not poll while there is no leader, and then they take turns, so that raft's messages go first.
-func (cm *committer) awaitNextTry(ctx context.Context, leader string, tries int, changed <-chan struct{}) error {
-	defer cm.retries.Await()
+// wait for. They do not poll while there is no leader. Then creates and claims take turns, so that raft's messages,
+// renewals and completions go first.
+func (cm *committer) awaitNextTry(ctx context.Context, c *fsm.Command, leader string, tries int, changed <-chan struct{}) (err error) {
 	if leader == "" {
-		return cm.await(ctx, nil, changed)
+		err = cm.await(ctx, nil, changed)
+	} else {
+		err = cm.backOff(ctx, tries, changed)
 	}
-	return cm.backOff(ctx, tries, changed)
+	if c.Kind == fsm.Kind_CREATE || c.Kind == fsm.Kind_CLAIM {
+		cm.retries.Await()
+	}
+	return cmp.Or(err, ctx.Err()) // ctx may have ended during the turn
 }
 
 // encode sets c.NotAfter, the caller's deadline in cluster time, and c.Term, and encodes c.

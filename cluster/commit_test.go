@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/onced/onced/cluster/peer"
 	"github.com/onced/onced/cluster/rpc"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/shed"
@@ -410,8 +411,24 @@ func TestACommandDoesNotPollWhileThereIsNoLeader(t *testing.T) {
 		cm := &committer{process: &process{context: t.Context()}, retries: shed.NewTurns(1)}
 		changed, start := make(chan struct{}), time.Now()
 		time.AfterFunc(time.Minute, func() { close(changed) })
-		if err := cm.awaitNextTry(t.Context(), "", 0, changed); err != nil || time.Since(start) != time.Minute {
+		if err := cm.awaitNextTry(t.Context(), &fsm.Command{Kind: fsm.Kind_CREATE}, "", 0, changed); err != nil || time.Since(start) != time.Minute {
 			t.Errorf("it tries again after %v (%v), but a leader is elected after a minute", time.Since(start), err)
+		}
+	})
+}
+
+func TestACommandThatWaitsForALeaderLearnsOfItsNodesRemoval(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3, nil)
+		c.stop(1)
+		c.stop(2)
+		n := c.nodes[0]
+		eventually.True(t, "no leader", func() bool { leader, _ := n.raft.leader.get(); return leader == "" })
+		start := time.Now()
+		time.AfterFunc(100*time.Millisecond, func() { n.noteRemoved(&peer.Refusal{By: "n2"}) })
+		if _, err := n.Propose(t.Context(), &fsm.Command{Kind: fsm.Kind_READ}); !errors.Is(err, ErrRemoved) || time.Since(start) > time.Second {
+			t.Errorf("after %v: %v", time.Since(start), err)
 		}
 	})
 }
