@@ -24,7 +24,7 @@ func newMetrics(to prometheus.Registerer) *metrics {
 	in := promauto.With(to)
 	return &metrics{
 		requests: in.NewCounterVec(prometheus.CounterOpts{
-			Name: "onced_http_requests_total", Help: "HTTP requests served, by route, method and status; 499 is a claim whose client had disconnected.",
+			Name: "onced_http_requests_total", Help: "HTTP requests served, by route, method and status; 499 is a create or claim whose client had disconnected.",
 		}, []string{"route", "method", "status"}),
 		seconds: in.NewHistogramVec(prometheus.HistogramOpts{
 			Name: "onced_http_request_seconds", Help: "Request latency, from receiving the headers to the response, by route.",

@@ -2,11 +2,8 @@ package api
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"io"
 	"net/http"
-	"net/http/httptest"
 	"sync"
 	"testing"
 	"time"
@@ -43,16 +40,4 @@ func TestNewKeysInLineDoNotCrowdOutARenewal(t *testing.T) {
 	eventually.True(t, "a full line", func() bool { return gate.Waiting() == limit })
 	s.send("POST", "/v1/keys/more/claim", "").wantsHeader("Retry-After", "1").wantsProblem(http.StatusServiceUnavailable, "overloaded")
 	s.post("renew", fmt.Sprintf(`{"fence":%d}`, fence)).wants(http.StatusOK)
-}
-
-func TestAHangUpSendsNothing(t *testing.T) {
-	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
-		if x := (&exchange{ResponseWriter: w, r: r}); x.hangUp() != nil || x.status != statusHungUp {
-			t.Errorf("the status for the metrics is %d", x.status)
-		}
-	}))
-	defer server.Close()
-	if _, err := server.Client().Post(server.URL, jsonType, nil); !errors.Is(err, io.EOF) {
-		t.Errorf("the client gets %v, and would take a response for a success", err)
-	}
 }

@@ -16,7 +16,7 @@ import (
 type tcpState struct {
 	closed  bool // the client sends no more
 	reset   bool // it reads no more either
-	gaveUp  bool // it closed over a second after its last data, so it did not merely end its request
+	gaveUp  bool // it has reset, or has closed and sent its last packet over a second after its last data
 	unacked bool // its host has yet to confirm something that was sent
 }
 
@@ -55,7 +55,7 @@ func HasClosed(r *http.Request) bool {
 }
 
 // HasGivenUp reports whether the client of r has waited for its response, and then closed the connection. Unlike HasLeft it is
-// cheap, but not certain.
+// cheap, but not certain. It also misses most clients with TLS, which send data when they close.
 func HasGivenUp(r *http.Request) bool {
 	c, ok := r.Context().Value(clientKey{}).(*client)
 	return ok && stateOf(c.tcp).gaveUp

@@ -1,0 +1,48 @@
+package api
+
+import (
+	"io"
+	"net"
+	"net/http"
+	"testing"
+
+	"github.com/onced/onced/internal/httpserver"
+	"github.com/onced/onced/internal/shed"
+	"github.com/onced/onced/internal/tests/eventually"
+)
+
+func TestOnlyALateRequestWhoseClientHasGivenUpGetsNoResponse(t *testing.T) {
+	for _, tt := range []struct {
+		turn          shed.Turn
+		leaves, ended bool
+	}{{shed.Late, true, true}, {shed.Late, false, false}, {shed.NoTurn, true, false}} {
+		l, err := net.Listen("tcp", "127.0.0.1:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		arrived, ended := make(chan struct{}), make(chan bool, 1)
+		server := NewHTTPServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			close(arrived)
+			eventually.True(t, "the client to leave", func() bool { return !tt.leaves || httpserver.HasClosed(r) })
+			x := &exchange{ResponseWriter: w, r: r, turn: tt.turn}
+			ended <- x.endIfGivenUp() && x.status == statusHungUp
+		}))
+		go server.Serve(httpserver.Listener(l, 1, nil))
+		defer server.Close()
+		conn, err := net.DialTCP("tcp", nil, l.Addr().(*net.TCPAddr))
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		if _, err := io.WriteString(conn, "POST /create HTTP/1.1\r\nHost: x\r\nContent-Length: 2\r\n\r\n{}"); err != nil {
+			t.Fatal(err)
+		}
+		if <-arrived; tt.leaves {
+			conn.SetLinger(0) // a reset
+			conn.Close()
+		}
+		if got := <-ended; got != tt.ended {
+			t.Errorf("%+v: the request was ended: %t", tt, got)
+		}
+	}
+}
