@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"fmt"
 	"io"
-	"regexp"
 	"runtime/debug"
 	"slices"
 	"strings"
@@ -13,7 +12,6 @@ import (
 	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/gateway"
-	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/internal/configcheck"
 )
 
@@ -25,24 +23,23 @@ type configCmd struct {
 }
 
 type configCheckCmd struct {
-	File string `arg:"" help:"Configuration file of onced serve or onced gateway. The command is detected from the settings in the file."`
+	File  string   `arg:"" help:"Configuration file of onced serve or onced gateway. The command is detected from the settings."`
+	Flags []string `arg:"" optional:"" passthrough:"all" help:"The other flags with which the process starts, such as --nodes n1:8001. Environment variables are ignored."`
 }
 
-// Run prints a line for each error, warning and hint, and fails if there are errors. It ignores
-// the environment and other flags.
+// Run prints a line for each error, warning and hint, and fails if there are errors. It ignores the
+// environment, because that of the operator's shell is not that of the process.
 func (c *configCheckCmd) Run(s *console.Session) error {
 	return console.Interruptible(s.Ctx, func() error { return c.check(s) })
 }
 
 func (c *configCheckCmd) check(s *console.Session) error {
 	defer debug.SetGCPercent(debug.SetGCPercent(40)) // most of what a large file takes is garbage at once
-	settings, errs, err := checkFile(c.File)
+	meant, err := detectCommand(c.File, c.Flags...)
 	if err != nil {
 		return err
 	}
-	if !slices.ContainsFunc(errs, (*configcheck.Error).Fails) {
-		errs = append(errs, settings.presetHints()...)
-	}
+	settings, errs := meant.settings, meant.errs
 	if _, fatal := settings.splitErrors(errs); fatal == nil { // or nothing is in force. splitErrors also adds the lines
 		errs = slices.Concat(errs, settings.notInForce(), settings.gatewayWarnings())
 	}
@@ -65,8 +62,8 @@ func (c *configCheckCmd) check(s *console.Session) error {
 	if wrong > 0 {
 		return fmt.Errorf("%s: %s", c.File, status.Counted(int64(wrong), "error"))
 	}
-	found := "no mistakes, " + status.Counted(int64(len(settings.routes)), "route")
-	if settings.empty {
+	found := "no mistakes, " + status.Counted(int64(len(settings.routes)), "route") + ", for onced " + meant.name
+	if settings.empty && len(c.Flags) == 0 {
 		found = "it sets nothing, so a node would start with the defaults"
 	}
 	return s.Printf("%s: %s\n", c.File, found)
@@ -81,64 +78,50 @@ func (c *sharedFlags) gatewayWarnings() (all configcheck.Errors) {
 	return all
 }
 
-var namesPayment = regexp.MustCompile(`(?i)charge|\bpay|checkout|refund`)
-
-// presetHints advises the preset for each route that looks like a payment, and that a renewed token defeats.
-func (c *sharedFlags) presetHints() (all configcheck.Errors) {
-	for _, written := range c.routes {
-		r := written.Effective(c.Default)
-		mayPay := r.Key != config.KeyOff && (r.Cancels() || namesPayment.MatchString(r.Path))
-		m := all.Add(mayPay && !r.HasPreset() && !r.Sources().Stable() && r.RenewedToken != "run", "", "route %s: keys are scoped by a token or a session. "+
-			"After it is renewed, a retry may charge again, and a cancellation may succeed although its request has run. Set preset: payment and caller-url", r.Path)
-		m.At, m.Hint = c.at(written.line), true
-	}
-	return all
+// checkedCommand is onced serve or onced gateway, with the errors that its start would report.
+type checkedCommand struct {
+	name     string
+	settings *sharedFlags
+	errs     configcheck.Errors
 }
 
-// checkFile returns the settings and errors of a file, for the command that it is meant for: onced gateway
-// if it has the setting nodes, unless only onced serve accepts the file, and otherwise the command that knows
-// more of its settings. If both know them all, an upstream without gateway-addr means onced gateway.
-func checkFile(path string) (*sharedFlags, configcheck.Errors, error) {
-	parsed, err := parseFileOnly("gateway", path)
-	if err != nil {
-		return nil, nil, err
-	}
-	gateway := &parsed.Gateway
-	if len(gateway.Nodes) > 0 && len(gateway.wrong) == 0 {
-		return &gateway.sharedFlags, gateway.fileErrors(), nil
-	}
-	if parsed, err = parseFileOnly("serve", path); err != nil {
-		return nil, nil, err
-	}
-	node := &parsed.Serve
-	if len(gateway.Nodes) > 0 && slices.ContainsFunc(node.configErrors(), func(m *configcheck.Error) bool { return !m.Advice }) {
-		return &gateway.sharedFlags, gateway.fileErrors(), nil
-	}
-	gatewayKnowsMore := len(gateway.origins) - len(node.origins)
-	if gatewayKnowsMore < 0 || gatewayKnowsMore == 0 && (!node.has("upstream") || node.namesGatewayAddr()) {
-		return &node.sharedFlags, node.configErrors(), nil
-	}
-	return &gateway.sharedFlags, gateway.fileErrors(), nil
+func (c checkedCommand) passes() bool {
+	return !slices.ContainsFunc(c.errs, (*configcheck.Error).Fails)
 }
 
-// fileErrors returns the errors of a gateway's file. Missing nodes and a missing service name are
-// only hints, as they are often left to a flag or a variable.
-func (c *gatewayCmd) fileErrors() configcheck.Errors {
-	errs := c.configErrors()
-	for _, m := range errs {
-		if len(c.Nodes) == 0 && slices.Equal(m.Names, []string{"nodes"}) || c.Service == "" && slices.Equal(m.Names, []string{"service"}) {
-			m.Hint = true
+// detectCommand returns the command that a file and flags are meant for: onced gateway if they have nodes and only
+// its settings, and otherwise onced serve if that accepts them. If it does not, the errors are those of the command
+// that knows more of the settings. If both know them all, an upstream without gateway-addr means onced gateway.
+func detectCommand(path string, flags ...string) (checkedCommand, error) {
+	var gateway, node checkedCommand
+	asGateway, gatewayErr := parseFileOnly("gateway", path, flags...)
+	if gatewayErr == nil {
+		gateway = checkedCommand{"gateway", &asGateway.Gateway.sharedFlags, asGateway.Gateway.configErrors()}
+		if len(asGateway.Gateway.Nodes) > 0 && len(gateway.settings.wrong) == 0 {
+			return gateway, nil
 		}
 	}
-	return errs
+	asNode, err := parseFileOnly("serve", path, flags...)
+	if err != nil {
+		return gateway, gatewayErr
+	}
+	node = checkedCommand{"serve", &asNode.Serve.sharedFlags, asNode.Serve.configErrors()}
+	if gatewayErr != nil || node.passes() {
+		return node, nil
+	}
+	gatewayKnowsMore := len(gateway.settings.origins) - len(node.settings.origins)
+	hasProxyOnly := asNode.Serve.has("upstream") && !asNode.Serve.namesGatewayAddr()
+	if len(asGateway.Gateway.Nodes) > 0 || gatewayKnowsMore > 0 || gatewayKnowsMore == 0 && hasProxyOnly {
+		return gateway, nil
+	}
+	return node, nil
 }
 
-// parseFileOnly parses the file as if the command had no other settings. A setting whose value
-// cannot be read has its default.
-func parseFileOnly(command, path string) (*cli, error) {
+// parseFileOnly parses a file and flags, without the environment. A setting whose value cannot be read has its default.
+func parseFileOnly(command, path string, flags ...string) (*cli, error) {
 	c, none := &cli{}, func() []string { return nil }
 	c.Serve.environ, c.Gateway.environ = none, none
-	_, err := parse(c, []string{command, "--config=" + path}, io.Discard)
+	_, err := parse(c, append([]string{command, "--config=" + path}, flags...), io.Discard)
 	return c, err
 }
 

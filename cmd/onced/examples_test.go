@@ -63,7 +63,7 @@ func exampleConfigurations(t *testing.T) map[string][]string {
 	return all
 }
 
-// TestEveryExampleConfigurationIsSafe: it has no error, warning or hint, and on each route that takes keys,
+// TestEveryExampleConfigurationIsSafe: it has no error or warning, and on each route that takes keys,
 // the retry of a client whose token was renewed finds its request.
 func TestEveryExampleConfigurationIsSafe(t *testing.T) {
 	all := exampleConfigurations(t)
@@ -81,7 +81,7 @@ func TestEveryExampleConfigurationIsSafe(t *testing.T) {
 			text, _ := yaml.Marshal(settings)
 			path := writeFile(t, string(text))
 			var out strings.Builder
-			if err := run(t.Context(), []string{"config", "check", path}, nil, &out, io.Discard); err != nil || strings.Contains(out.String(), "hint: route") || strings.Contains(out.String(), ": warning: ") {
+			if err := run(t.Context(), []string{"config", "check", path}, nil, &out, io.Discard); err != nil || strings.Contains(out.String(), ": warning: ") {
 				t.Errorf("%s: %v in\n%s\n%s", file, err, example, &out)
 				continue
 			}
@@ -112,17 +112,4 @@ func survivesRenewal(t *testing.T, router *identity.Router, rt *identity.Route) 
 	}
 	first, retry := with("first"), with("renewed")
 	return first.Namespace == retry.Namespace || first.Subject != nil && string(first.Subject.Id) == string(retry.Subject.GetId())
-}
-
-func TestConfigCheckHintsAtThePaymentPreset(t *testing.T) {
-	for route, hinted := range map[string]bool{
-		"{path: /charges, key: required}": true, "{path: /seats, cancel: true}": true, "{path: /notes, key: required}": false,
-		"{path: /charges, preset: payment}": false, "{path: /charges, caller-url: /me}": false, "{path: /charges, key: off}": false,
-	} {
-		var out strings.Builder
-		err := run(t.Context(), []string{"config", "check", writeFile(t, ofAGateway+"routes: ["+route+"]")}, nil, &out, io.Discard)
-		if err != nil || strings.Contains(out.String(), "Set preset: payment") != hinted {
-			t.Errorf("%s: %v, %s", route, err, &out)
-		}
-	}
 }

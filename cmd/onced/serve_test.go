@@ -39,8 +39,8 @@ routes: [{path: /charges, preset: payment, settle: /charges/outcome}]
 	if g := parseGateway(t, file, "--wait=5s"); node.requestSettings() != g.requestSettings() || node.GatewayAddr != g.Listen || node.MetricsAddr != g.MetricsAddr {
 		t.Errorf("at %s %s\nat %s %s", node.GatewayAddr, node.requestSettings(), g.Listen, g.requestSettings())
 	}
-	if _, errs, err := checkFile(writeFile(t, file+"data-dir: data")); err != nil || len(errs) > 0 {
-		t.Errorf("config check: %v, %v", err, errs)
+	if meant, err := detectCommand(writeFile(t, file+"data-dir: data")); err != nil || len(meant.errs) > 0 {
+		t.Errorf("config check: %v, %v", err, meant.errs)
 	}
 	if node, _ = parseServe(t, "", "--upstream=http://h"); node.GatewayAddr != "127.0.0.1:9001" {
 		t.Errorf("the gateway listens on %q", node.GatewayAddr)

@@ -322,7 +322,7 @@ func TestAWrongValueOfEveryFlagIsReportedWithItsLine(t *testing.T) {
 				t.Errorf("nothing is wrong: %s", &stdout)
 			}
 			for line := range strings.Lines(stdout.String()) {
-				if !strings.HasPrefix(line, path+", line 2: ") && !strings.HasPrefix(line, path+": hint: --nodes") && !strings.HasPrefix(line, path+": hint: --service") {
+				if !strings.HasPrefix(line, path+", line 2: ") && !strings.HasPrefix(line, path+": --nodes is missing") && !strings.HasPrefix(line, path+": --service is missing") {
 					t.Errorf("got %q", line)
 				}
 			}

@@ -16,7 +16,7 @@ type Error struct {
 	// Tolerated is set if the process only warns, and still starts. The value is risky, but may be
 	// meant. `onced config check` fails.
 	Tolerated bool
-	// Hint is set if the value may be right on the host that the settings are meant for.
+	// Hint is set if the value names a file that this host lacks. The settings may be meant for another host.
 	// `onced config check` prints a hint, but does not fail. A starting process does not print it.
 	Hint bool
 	// Advice is set if the value is valid, but probably does not do what was meant. A starting process
