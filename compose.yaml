@@ -11,7 +11,7 @@
 #
 # Do not use this file in production (see docs/deploy.md). It has no TLS, so every container on its
 # network has admin rights. `docker compose down --volumes` deletes all idempotency keys, and the next
-# start forms an empty cluster, in which every retry runs again.
+# `docker compose up` forms an empty cluster, in which every retry runs again.
 name: onced
 
 x-node: &node
@@ -48,12 +48,21 @@ services:
     volumes: ["n3:/data"]
     ports: ["127.0.0.1:8003:8001"]
 
+  # Forms the cluster if there is none. Docker does not run it when it restarts nodes, so nodes that have lost their volumes wait.
+  bootstrap:
+    build: .
+    command: [node, bootstrap]
+    restart: on-failure:10 # the nodes may not listen yet
+    depends_on: [n1, n2, n3]
+    environment: {ONCED_ADDR: "n1:8001"}
+
   gateway:
     build: .
     command: [gateway]
     restart: unless-stopped
     stop_grace_period: 150s # requests in flight may take 110 s. If they are cut off, their outcome is unknown
     depends_on: # the gateway also stops before the nodes
+      bootstrap: {condition: service_completed_successfully}
       n1: {condition: service_healthy}
       n2: {condition: service_healthy}
       n3: {condition: service_healthy}

@@ -29,8 +29,8 @@ type Config struct {
 
 	RaftAddr       string `default:"127.0.0.1:7001" help:"Listen address for Raft traffic between nodes."`
 	RaftAdvertise  string `placeholder:"HOST:PORT" help:"Raft address to advertise to the other nodes, if it differs from --raft-addr. Set it to use a host name, or when listening on all interfaces (--raft-addr :7001)."`
-	Peers          []Peer `type:"peers" placeholder:"LIST" help:"Initial members of a new cluster: id=host:port,… After the first start, the list is used to find nodes whose addresses have changed. A node does not start if the list gives it another address than its own, or omits it without --await-bootstrap."`
-	AwaitBootstrap bool   `help:"Do not form a new cluster until an operator runs \"onced node bootstrap\". Recommended in production: it prevents nodes that lost their volumes from starting an empty cluster. Nodes restored from a backup do not wait."`
+	Peers          []Peer `type:"peers" placeholder:"LIST" help:"Initial members of a new cluster: id=host:port,… After the first start, the list is used to find nodes whose addresses have changed. A node does not start if the list gives it another address than its own, or omits it without an explicit --await-bootstrap."`
+	AwaitBootstrap bool   `help:"Do not form a new cluster until an operator runs \"onced node bootstrap\". With --await-bootstrap=false, nodes that all lose their volumes form an empty cluster, and every retry runs again. Nodes restored from a backup do not wait. Default: true if --peers lists this node and others."`
 	Join           string `placeholder:"HOST:PORT" help:"Raft address of any member of an existing cluster to join. This node starts empty and waits until an operator adds it with \"onced node add\"."`
 
 	MaxStore int64 `group:"Keys and limits:" type:"size" default:"0" help:"Storage quota. When the store reaches this size on disk, requests with new keys get 507, while retries of existing keys still work. At least 64MiB, or 0 for no limit."`

@@ -24,12 +24,12 @@ func VerifyLog(logs *logstore.Store, applied uint64, visit func(*raft.Log) error
 		return fmt.Errorf("check log: %w", err)
 	}
 	if applied == 0 && first > 1 {
-		return fmt.Errorf("the state is empty, and the log begins with entry %d: the state was lost. Put it back, or remove this node, and start it in an empty directory with --join or --await-bootstrap: see \"A disk is lost\" in docs/runbook.md", first)
+		return fmt.Errorf("the state is empty, and the log begins with entry %d: the state was lost. Put it back, or remove this node, and start it in an empty directory with --join or its --peers: see \"A disk is lost\" in docs/runbook.md", first)
 	}
 	return logs.Verify(applied+1, visit)
 }
 
 // LostLogError refuses a data directory in which raft has run, and whose log is gone.
 func LostLogError(dataDir, nodeID string) error {
-	return fmt.Errorf("data directory %s has lost its log, or log and state: is its volume mounted? Otherwise remove %s with `onced node remove %[2]s` on a running node and start this one empty, with --join or --await-bootstrap: see \"A disk is lost\" in docs/runbook.md", dataDir, nodeID)
+	return fmt.Errorf("data directory %s has lost its log, or log and state: is its volume mounted? Otherwise remove %s with `onced node remove %[2]s` on a running node and start this one empty, with --join or its --peers: see \"A disk is lost\" in docs/runbook.md", dataDir, nodeID)
 }

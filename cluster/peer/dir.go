@@ -214,7 +214,7 @@ func loadIdentity(path, nodeID string) (identity, error) {
 	}
 	id, err := parseIdentity(data)
 	if err != nil {
-		return identity{}, fmt.Errorf("%s is damaged (%w): restore that file, or remove this node from the cluster, and start it in an empty directory with --join or --await-bootstrap: see \"A disk is lost\" in docs/runbook.md", identityName, err)
+		return identity{}, fmt.Errorf("%s is damaged (%w): restore that file, or remove this node from the cluster, and start it in an empty directory with --join or its --peers: see \"A disk is lost\" in docs/runbook.md", identityName, err)
 	}
 	if id.NodeID != nodeID {
 		return identity{}, &OtherNodeError{Owner: id.NodeID, Asked: nodeID}

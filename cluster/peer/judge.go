@@ -123,10 +123,10 @@ func replaced(id, addr string) verdict {
 }
 
 // andAddIt follows the advice to use --join after a lost disk. A node refuses that flag beside --peers.
-const andAddIt = ` in place of --peers (unless it has --await-bootstrap), and add it: see "A disk is lost" in docs/runbook.md`
+const andAddIt = ` in place of --peers (unless it awaits a bootstrap), and add it: see "A disk is lost" in docs/runbook.md`
 
 // SeeAddingANode follows the advice to use --join for a new or removed node. A node refuses that flag beside --peers.
-const SeeAddingANode = ` (use --join in place of --peers, unless the node has --await-bootstrap: see "Add or remove a node" in docs/runbook.md)`
+const SeeAddingANode = ` (use --join in place of --peers, unless the node awaits a bootstrap: see "Add or remove a node" in docs/runbook.md)`
 
 // withoutQuorum ends the advice for a lost disk. A node cannot tell how many others have lost theirs.
 const withoutQuorum = `. That needs a quorum: without one, see "A majority of the disks is lost" in docs/runbook.md`

@@ -116,7 +116,7 @@ func TestJudgeOnHello(t *testing.T) {
 // deploy/systemd/onced.yaml has peers, and a node refuses to start with both.
 func TestTheAdviceToJoinSaysWhatToDoAboutPeers(t *testing.T) {
 	removed := with(fromN2(forHello), func(p *preface) { p.ID, p.Index = "n4", 50 })
-	if reason := judge(formedLocal(), removed).Reason; !strings.Contains(reason, "--join in place of --peers, unless the node has --await-bootstrap") {
+	if reason := judge(formedLocal(), removed).Reason; !strings.Contains(reason, "--join in place of --peers, unless the node awaits a bootstrap") {
 		t.Errorf("a removed node is told: %s", reason)
 	}
 }

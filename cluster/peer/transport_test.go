@@ -141,7 +141,7 @@ func TestNodeWithoutItsDataNeitherDialsNorRespondsForRaft(t *testing.T) {
 	_, err := n1.t.RaftLayer().Dial(RaftTarget("n2", raft.ServerAddress(n2.addr)), testTimeout)
 	wantRefusal(t, err, CodeReplaced, "n2")
 	n1.says("a peer refuses this node", "peer=n2", "n2 runs on another data directory than n1 knows it by: is its volume mounted?", "remove the node with `onced node remove n2`", "--join "+n1.addr)
-	n2.says("refused a peer", "peer=n1", "for=raft", "unless it has --await-bootstrap", "A disk is lost")
+	n2.says("refused a peer", "peer=n1", "for=raft", "unless it awaits a bootstrap", "A disk is lost")
 	_, err = n2.t.RaftLayer().Dial(RaftTarget("n1", raft.ServerAddress(n1.addr)), testTimeout)
 	wantError(t, err, "no node of this cluster")
 

@@ -203,7 +203,7 @@ func (e End) CheckLog(log raft.LogStore) (replaced bool, err error) {
 	case e.installed == e.Index && wrong != beginsTooLate: // nothing was applied since then
 		return true, nil
 	}
-	return false, fmt.Errorf("the log does not match the state, which has applied entry %d of term %d: %s. One of them was lost, or replaced by an old copy: put the right one back, or remove this node, and start it in an empty directory with --join or --await-bootstrap: see \"A disk is lost\" in docs/runbook.md", e.Index, e.Term, wrong)
+	return false, fmt.Errorf("the log does not match the state, which has applied entry %d of term %d: %s. One of them was lost, or replaced by an old copy: put the right one back, or remove this node, and start it in an empty directory with --join or its --peers: see \"A disk is lost\" in docs/runbook.md", e.Index, e.Term, wrong)
 }
 
 // beginsTooLate is the mismatch that no installation leaves. If the state ends with entry 50, and the log begins

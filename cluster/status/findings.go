@@ -59,7 +59,7 @@ func QuorumFindings(s Cluster) []Finding {
 	switch {
 	case len(s.Nodes) == 0:
 		return finding(Unavailable, "The cluster has not formed yet", "If this node is to join a running cluster, as a replacement does, run `onced node add` at another node. "+
-			"Otherwise all nodes must be running for the first start. With --await-bootstrap, also run `onced node bootstrap`. To replace a lost cluster, restore its backup instead. "+
+			"For a new cluster, start all nodes, and run `onced node bootstrap`. To replace a lost cluster, restore its backup instead. "+
 			`Nodes that were added later may still have its data: see "A majority of the disks is lost" in docs/runbook.md.`)
 	case s.Leader != "" && s.reachesQuorum():
 		return nil

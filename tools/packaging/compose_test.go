@@ -63,6 +63,7 @@ func TestTheComposeFileReplaysAResponseAfterANodeDies(t *testing.T) {
 	for _, name := range nodes {
 		start(name)
 	}
+	check(t, eventually.NoError(func() error { return run(c.command("bootstrap", c.services["bootstrap"].Command)) }))
 	health := func(name string) error { return run(c.command(name, c.services[name].Healthcheck.Test[2:])) } // after "CMD onced"
 	for _, name := range nodes {
 		check(t, eventually.NoError(func() error { return health(name) }))
@@ -179,7 +180,7 @@ type containers struct {
 }
 
 func (c containers) address(name string) string {
-	return c.network + "." + map[string]string{"n1": "1", "n2": "2", "n3": "3", "gateway": "4"}[name]
+	return c.network + "." + map[string]string{"n1": "1", "n2": "2", "n3": "3", "gateway": "4", "bootstrap": "5"}[name]
 }
 
 // behind returns the address to which an engine would forward a published one.

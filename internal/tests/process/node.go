@@ -19,10 +19,12 @@ type Node struct {
 	Flags               []string // further flags of this node alone
 }
 
-// Serve starts the node. onced is the path of the program.
+// Serve starts the node. onced is the path of the program. The node needs no bootstrap, unless a flag says so.
 func (n *Node) Serve(onced string, flags ...string) error {
 	args := append([]string{"serve", "--node-id", n.ID, "--data-dir", n.Dir, "--http-addr", n.HTTP, "--raft-addr", n.Raft}, flags...)
-	return n.Start(exec.Command(onced, append(args, n.Flags...)...))
+	cmd := exec.Command(onced, append(args, n.Flags...)...)
+	cmd.Env = append(cmd.Environ(), "ONCED_AWAIT_BOOTSTRAP=false") // early releases would refuse the flag
+	return n.Start(cmd)
 }
 
 // AwaitReady waits until a node without TLS says that it is ready.

@@ -2,6 +2,7 @@ package system
 
 import (
 	"io"
+	"os/exec"
 	"strings"
 	"testing"
 	"time"
@@ -37,4 +38,39 @@ func TestABootstrapWaitsForTheNodesButFormsNothingAfterItsTime(t *testing.T) {
 	if err := bootstrap(-time.Second, io.Discard); err != nil {
 		t.Errorf("a late bootstrap of a cluster that exists: %v", err)
 	}
+}
+
+func TestNodesThatLoseAllVolumesFormNoEmptyCluster(t *testing.T) {
+	t.Parallel()
+	c := newProcesses(t, 3)
+	each := func(do func(i int)) {
+		for i := range c.nodes {
+			do(i)
+		}
+	}
+	startWithDefaults := func(i int) {
+		n := c.nodes[i]
+		c.launch(n, exec.Command(built(t, binary), "serve", "--node-id", n.ID, "--data-dir", n.Dir, "--http-addr", n.HTTP, "--raft-addr", n.Raft, "--peers", c.nodes.Peers()))
+	}
+	namesTheCommand := func(i int) {
+		eventually.True(t, "the 503 and the log to name the command", func() bool {
+			_, body, _ := c.get(i, "/readyz")
+			return strings.Contains(string(body), "onced node bootstrap") && strings.Contains(c.nodes[i].Log.String(), "onced node bootstrap")
+		})
+	}
+	each(startWithDefaults)
+	each(namesTheCommand)
+	if err := run(t.Context(), []string{"node", "bootstrap", "--addr", c.nodes[1].HTTP}, nil, io.Discard, io.Discard); err != nil {
+		t.Fatal(err)
+	}
+	c.awaitReady()
+
+	each(c.kill)
+	each(startWithDefaults)
+	c.awaitReady()
+
+	each(c.kill)
+	each(func(i int) { c.nodes[i].Dir = t.TempDir() })
+	each(startWithDefaults)
+	each(namesTheCommand)
 }

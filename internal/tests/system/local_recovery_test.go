@@ -102,6 +102,17 @@ fails 'down --wipe' up
 `)
 }
 
+func TestTheLocalClusterFormsNoEmptyClusterInPlaceOfALostOne(t *testing.T) {
+	onLocalCluster(t, `
+cluster up
+cluster down
+rm -r "$ONCED_CLUSTER_DIR"/n[123]
+fails 'down --wipe' up
+cluster down --wipe
+cluster up
+`)
+}
+
 func TestTheLocalNodesKeepNoDescriptorOfTheirCaller(t *testing.T) {
 	needs.Program(t, "flock", "util-linux")
 	onLocalCluster(t, `

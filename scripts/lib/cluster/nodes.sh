@@ -61,22 +61,23 @@ chosen() {
 }
 
 cannot_join() {
-  say "this script takes no --join, so it cannot add or replace a node. To begin again with three empty nodes, run \"$self down --wipe\", which deletes the data of all nodes"
+  say "this script cannot add or replace nodes. To begin again with three empty nodes, run \"$self down --wipe\", which deletes the data of all nodes"
 }
 
-# not_ready prints why a node is not ready. A node that has lost its data advises --join, so other advice follows then.
+# not_ready prints why a node is not ready. A node that has lost its data advises commands for a real cluster, so other advice follows then.
 not_ready() {
   say "cluster: $1" >&2
-  [[ $1 != *--join* ]] || say "cluster: $(cannot_join)" >&2
+  [[ $1 != *--join* && $1 != *"onced node "* ]] || say "cluster: $(cannot_join)" >&2
 }
 
 # await_ready waits up to 30 s for the named nodes, whatever the others do. It looks for
 # the table that "onced status" prints, since that command fails while any node is
-# missing. If a node ends, await_ready prints its last log line.
+# missing. If a node ends, await_ready prints its last log line. If $bootstrap is set, empty nodes form a new cluster.
 await_ready() {
   local deadline=$((SECONDS + 30)) n addrs='' why=''
   for n in "$@"; do addrs+=${addrs:+,}$(http_addr "$n"); done
   while ((SECONDS < deadline)); do
+    [[ -z ${bootstrap:-} ]] || as_operator node bootstrap --addr "$addrs" --timeout 1s 2>/dev/null || true
     why=$(as_operator status --addr "$addrs" --wait 1s 2>&1) || true
     [[ $why != NODE* ]] || return 0
     for n in "$@"; do

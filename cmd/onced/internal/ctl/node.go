@@ -14,10 +14,10 @@ import (
 
 type NodeCmd struct {
 	List      StatusCmd        `cmd:"" help:"Show the cluster's nodes. This is an alias of onced status."`
-	Add       nodeAddCmd       `cmd:"" help:"Add a node to the cluster. The node must already be running with --join or --await-bootstrap."`
+	Add       nodeAddCmd       `cmd:"" help:"Add a node to the cluster. The node must already be running, with an empty data directory, and with --join or the cluster's nodes in --peers."`
 	Remove    nodeRemoveCmd    `cmd:"" help:"Remove a node from the cluster permanently."`
 	Transfer  nodeTransferCmd  `cmd:"" help:"Transfer leadership to another node."`
-	Bootstrap nodeBootstrapCmd `cmd:"" help:"Form a new cluster from nodes that were started with --await-bootstrap. Run this once, against any one of them."`
+	Bootstrap nodeBootstrapCmd `cmd:"" help:"Form a new, empty cluster from the nodes in --peers. Run this once, against any one of them."`
 }
 
 type nodeAddCmd struct {
