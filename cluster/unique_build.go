@@ -3,6 +3,7 @@ package cluster
 import (
 	"context"
 	"runtime"
+	"sync"
 	"time"
 
 	"github.com/onced/onced/fsm"
@@ -37,11 +38,8 @@ func (d *duties) keepIndexing(ctx context.Context) {
 
 // step commits the next step of a field, and reports whether it was applied.
 func (d *duties) step(ctx context.Context, field string) bool {
-	startedAt := time.Now()
 	c, err := d.state.Read(func(m *fsm.Machine) (*fsm.Command, error) {
-		return m.NextUniqueStep(field, fsm.StepReader{
-			Size: d.cfg.UniqueStep, TimeIsUp: func() bool { return time.Since(startedAt) >= stepTime }, ValuesOf: StoredUniques,
-		})
+		return m.NextUniqueStep(field, fsm.StepReader{Size: d.cfg.UniqueStep, TimeIsUp: newStepTimer(), ValuesOf: StoredUniques})
 	})
 	if err != nil {
 		if _, ok := d.indexingLogs.Allow(time.Now()); ok {
@@ -57,6 +55,13 @@ func (d *duties) step(ctx context.Context, field string) bool {
 	}
 	d.logStep(field)
 	return true
+}
+
+// newStepTimer returns the TimeIsUp of one step. Its time starts after the first resource, because opening the
+// scan seeks in every generation of the store. With 1,600 generations, that alone takes stepTime.
+func newStepTimer() func() bool {
+	startedAt := sync.OnceValue(time.Now)
+	return func() bool { return time.Since(startedAt()) >= stepTime }
 }
 
 // logStep logs the end of the work on a field.

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/onced/onced/fsm"
@@ -163,6 +164,19 @@ func TestADoubtfulFlagStopsANodeOnlyIfTheClusterDoesNotUseIt(t *testing.T) {
 		}
 		if f := c.nodes[c.leader()].Meta().UniqueField(flag); f != nil {
 			t.Errorf("the cluster has %v", f)
+		}
+	})
+}
+
+func TestTheTimeOfAStepStartsAtItsFirstResource(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		timeIsUp := newStepTimer()
+		time.Sleep(10 * stepTime)
+		if timeIsUp() {
+			t.Error("the time to open the scan has ended the step")
+		}
+		if time.Sleep(stepTime); !timeIsUp() {
+			t.Error("the step does not end")
 		}
 	})
 }

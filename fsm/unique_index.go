@@ -55,7 +55,7 @@ func (t *transaction) unindex(namespace string, u *Unique, id string) error {
 	}
 	heir := ""
 	if f.GetDuplicates() > 0 { // saves a scan
-		if heir, err = firstExtra(t.batch, namespace, u); err != nil {
+		if heir, err = firstExtra(t.batch, namespace, u, owner); err != nil {
 			return err
 		}
 	}
@@ -97,10 +97,11 @@ func storedOwner(from store.Reader, key []byte) (string, error) {
 	return string(id), err
 }
 
-// firstExtra returns the lowest id among the duplicates with a value, or "".
-func firstExtra(from store.Reader, namespace string, u *Unique) (string, error) {
+// firstExtra returns the lowest id among the duplicates with a value, or "". Their ids are above that of the
+// stored owner, so the scan starts there. Below it are the tombstones of all former owners, which the store would read.
+func firstExtra(from store.Reader, namespace string, u *Unique, owner string) (string, error) {
 	prefix := extraKey(namespace, u, "")
-	for p, err := range from.Scan(prefix, extraKey(namespace, u, "\xff")) {
+	for p, err := range from.Scan(extraKey(namespace, u, owner+"\x00"), extraKey(namespace, u, "\xff")) {
 		if err != nil {
 			return "", err
 		}
@@ -118,18 +119,16 @@ func ownerOf(from store.Reader, namespace string, u *Unique) (string, error) {
 	if resource, err := from.Get(appendName(nil, tableResource, namespace, owner)); resource != nil || err != nil {
 		return owner, err
 	}
-	return firstExtra(from, namespace, u)
+	return firstExtra(from, namespace, u, owner)
 }
 
 // Owners returns the ids that the index has for a value: the owner, and the first duplicate. They are only
 // candidates: a resource may be gone, and release 0.1.0 stored the owner of 1.000000000000000001 under 1.
 func (m *Machine) Owners(namespace string, u *Unique) (ids []string, err error) {
-	var owner, extra string
-	if m.Meta().UniqueField(u.Field).GetDuplicates() > 0 { // first, as a delete may make it the owner meanwhile
-		extra, err = firstExtra(m.store, namespace, u)
-	}
-	if err == nil {
-		owner, err = storedOwner(m.store, appendUniqueKey(nil, namespace, u))
+	var extra string
+	owner, err := storedOwner(m.store, appendUniqueKey(nil, namespace, u))
+	if owner != "" && m.Meta().UniqueField(u.Field).GetDuplicates() > 0 {
+		extra, err = firstExtra(m.store, namespace, u, owner)
 	}
 	if err != nil {
 		return nil, fmt.Errorf("look up unique value: %w", err)

@@ -3,6 +3,7 @@ package fsm
 import (
 	"encoding/json"
 	"fmt"
+	"iter"
 	"math/rand/v2"
 	"slices"
 	"strings"
@@ -398,5 +399,45 @@ func TestAnErasingDeleteLeavesOnlyTheStatus(t *testing.T) {
 	_, withdrawn, err := ReadWithdrawn(entry(t, r.now, deleteResource("id0"), erasing("first")))
 	if err != nil || !slices.Equal(withdrawn.Keys, []Key{{"ns", "k"}}) || len(withdrawn.Tokens) > 0 {
 		t.Errorf("the entry withdraws %v: %v", withdrawn, err)
+	}
+}
+
+// tombstoneCounter counts the deleted keys in the range of each scan of a batch. Pebble reads those until a compaction.
+type tombstoneCounter struct {
+	store.Batch
+	deleted []string
+	passed  int
+}
+
+func (b *tombstoneCounter) Delete(key []byte) {
+	b.deleted = append(b.deleted, string(key))
+	b.Batch.Delete(key)
+}
+
+func (b *tombstoneCounter) Scan(from, to []byte) iter.Seq2[Pair, error] {
+	for _, key := range b.deleted {
+		if string(from) <= key && key < string(to) {
+			b.passed++
+		}
+	}
+	return b.Batch.Scan(from, to)
+}
+
+func TestTheSearchForAnHeirPassesNoFormerOwner(t *testing.T) {
+	r := newRigAt(t, UniqueLevel)
+	for i := 100; i < 200; i++ {
+		r.stores(fmt.Sprint("r", i), "a=1")
+	}
+	r.do(addUnique("add", "a"))
+	r.finish("a", 1000)
+	batch := &tombstoneCounter{Batch: r.store.Batch()}
+	tx, value := &transaction{batch: batch, meta: r.Meta(), scratch: new(scratch)}, r.createOf("", "a=1").Uniques[0]
+	for i := 100; i < 199; i++ {
+		if err := tx.unindex("ns", value, fmt.Sprint("r", i)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if owner, _ := ownerOf(batch, "ns", value); owner != "r199" || batch.passed > 0 {
+		t.Errorf("the owner is %q, and the scans have passed %d tombstones", owner, batch.passed)
 	}
 }

@@ -3,14 +3,17 @@ package store
 import (
 	"bytes"
 	"iter"
-	"slices"
+
+	"github.com/tidwall/btree"
 )
 
 // overlay is the Batch of every Store: it keeps the writes in memory until Commit. They are in a
-// map, and are sorted for a Scan, because a batch is read by key far more often.
+// map, because a batch is read by key far more often than it is scanned.
 type overlay struct {
 	base   Reader
 	writes map[string][]byte // nil: deleted
+	// sorted has the keys of writes from the first Scan on, so a batch of creates never sorts.
+	sorted *btree.Set[string]
 	// commit makes the writes visible in base together.
 	commit func(writes map[string][]byte) error
 	// noteStored, if set, gets the arguments of DeleteStored for a key that base has.
@@ -29,10 +32,17 @@ func (o *overlay) Get(key []byte) ([]byte, error) {
 }
 
 func (o *overlay) Set(key, value []byte) {
-	o.writes[string(key)] = append(make([]byte, 0, len(value)), value...) // never nil, even if value is
+	o.write(string(key), append(make([]byte, 0, len(value)), value...)) // never nil, even if value is
 }
 
-func (o *overlay) Delete(key []byte) { o.writes[string(key)] = nil }
+func (o *overlay) Delete(key []byte) { o.write(string(key), nil) }
+
+func (o *overlay) write(key string, value []byte) {
+	o.writes[key] = value
+	if o.sorted != nil {
+		o.sorted.Insert(key)
+	}
+}
 
 func (o *overlay) DeleteStored(key []byte, size int) {
 	if _, written := o.writes[string(key)]; !written && o.noteStored != nil { // base may lack a written key
@@ -44,12 +54,12 @@ func (o *overlay) DeleteStored(key []byte, size int) {
 // Scan merges the stored pairs with the written ones, which replace those with the same key.
 func (o *overlay) Scan(from, to []byte) iter.Seq2[Pair, error] {
 	return func(yield func(Pair, error) bool) {
-		written := o.sorted(from, to)
+		written := o.writtenKeys().Iter()
+		more := written.Seek(string(from))
 		// yieldBefore yields the written keys below key, or all that are left if key is nil.
 		yieldBefore := func(key []byte) (goOn bool) {
-			for len(written) > 0 && (key == nil || written[0] < string(key)) {
-				p := Pair{[]byte(written[0]), o.writes[written[0]]}
-				written = written[1:]
+			for ; more && (key == nil || written.Key() < string(key)); more = written.Next() {
+				p := Pair{[]byte(written.Key()), o.writes[written.Key()]}
 				if p.Value != nil && !yield(p, nil) {
 					return false
 				}
@@ -68,20 +78,19 @@ func (o *overlay) Scan(from, to []byte) iter.Seq2[Pair, error] {
 				return
 			}
 		}
-		yieldBefore(nil)
+		yieldBefore(to)
 	}
 }
 
-// sorted returns the written keys in [from, to) in ascending order.
-func (o *overlay) sorted(from, to []byte) []string {
-	var keys []string
-	for key := range o.writes {
-		if key >= string(from) && (to == nil || key < string(to)) {
-			keys = append(keys, key)
+// writtenKeys returns the keys that were written so far. The result is a copy on write, so a caller of Scan may write meanwhile.
+func (o *overlay) writtenKeys() *btree.Set[string] {
+	if o.sorted == nil {
+		o.sorted = new(btree.Set[string])
+		for key := range o.writes {
+			o.sorted.Insert(key)
 		}
 	}
-	slices.Sort(keys)
-	return keys
+	return o.sorted.Copy()
 }
 
 func (o *overlay) Commit() error {
@@ -93,4 +102,4 @@ func (o *overlay) Commit() error {
 	return o.commit(writes)
 }
 
-func (o *overlay) Discard() { o.writes = nil }
+func (o *overlay) Discard() { o.writes, o.sorted = nil, nil }
