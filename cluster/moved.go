@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft"
+
+	"github.com/onced/onced/internal/shell"
 )
 
 // This file handles a node that is started with a new address. The node announces it, and the
@@ -42,11 +44,11 @@ func (a *admin) announceAddress() {
 			a.log.Info("the cluster has stored this node's new address", "address", addr, "before", known)
 			return
 		case errors.Is(err, errOldAddressWorks):
-			a.log.Info(fmt.Sprintf("the cluster reaches this node at another address than it was started with. To change that, run `onced node add %s %s` on a running node", a.cfg.NodeID, addr), "known", known)
+			a.log.Info(fmt.Sprintf("the cluster reaches this node at another address than it was started with. To change that, run `onced node add %s %s` on a running node", a.cfg.NodeID, shell.Quoted(addr)), "known", known)
 			return
 		}
 		a.log.Warn(fmt.Sprintf("this node's address differs from its registered address, which could not be updated. If the cluster has no leader, restart the other nodes with the current addresses of all nodes in --peers, including %s=%s. "+
-			"If it has a leader and this persists, run `onced node add %[1]s %[2]s` on a running node", a.cfg.NodeID, addr), "known", known, "error", err)
+			"If it has a leader and this persists, run `onced node add %[1]s %[2]s` on a running node", a.cfg.NodeID, shell.Quoted(addr)), "known", known, "error", err)
 		if !sleep(a.context, pause) {
 			return
 		}

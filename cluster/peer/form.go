@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strings"
 	"sync"
+
+	"github.com/onced/onced/internal/shell"
 )
 
 // Form returns once the node belongs to a cluster. On a restart, the data directory names the
@@ -208,7 +210,7 @@ func compatible(self local, m meeting) error {
 	me, known := theirs.node(self.id)
 	switch {
 	case !known:
-		return ownRefusal(self, CodeUnknownNode, "%s belongs to cluster %s, which does not know %s: start this node with --join %s, and add it with `onced node add %[3]s %[5]s`"+SeeAddingANode, m.peer.ID, theirs.Cluster, self.id, m.peer.Addr, self.addr)
+		return ownRefusal(self, CodeUnknownNode, "%s belongs to cluster %s, which does not know %s: start this node with --join %s, and add it with `onced node add %[3]s %[5]s`"+SeeAddingANode, m.peer.ID, theirs.Cluster, self.id, shell.Quoted(m.peer.Addr), shell.Quoted(self.addr))
 	case me.Incarnation != self.incarnation:
 		return ownRefusal(self, CodeReplaced, "%s", replaced(self.id, m.peer.Addr).Reason)
 	case difference(self.list, theirs.list()) != "":
@@ -253,9 +255,9 @@ func (t *Transport) setWhyNotFormed(reason string, outside bool) {
 func (l local) whyRefused(r *Refusal) string {
 	switch {
 	case l.awaitsBootstrap && r.Code == CodeReplaced:
-		return fmt.Sprintf("its cluster knows %s by another data directory: is its volume mounted? If that is lost, run `onced node remove %[1]s` on a running node, and then `onced node add %[1]s %s`"+withoutQuorum, l.id, l.addr)
+		return fmt.Sprintf("its cluster knows %s by another data directory: is its volume mounted? If that is lost, run `onced node remove %[1]s` on a running node, and then `onced node add %[1]s %s`"+withoutQuorum, l.id, shell.Quoted(l.addr))
 	case l.awaitsBootstrap && r.Code == CodeUnknownNode:
-		return fmt.Sprintf("the peers do not know %s. If they are a running cluster, run `onced node add %[1]s %s` on one of them; if not, start all nodes with the same --peers", l.id, l.addr)
+		return fmt.Sprintf("the peers do not know %s. If they are a running cluster, run `onced node add %[1]s %s` on one of them; if not, start all nodes with the same --peers", l.id, shell.Quoted(l.addr))
 	}
 	return r.Reason
 }

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/shell"
 )
 
 // An admission adds a node to a running cluster. The new node starts with --join, and waits
@@ -18,7 +19,7 @@ import (
 // awaitAdmission returns once the cluster in Config.Join has admitted the node.
 func (t *Transport) awaitAdmission(ctx context.Context) error {
 	self := t.localState()
-	addr := self.addr
+	addr := shell.Quoted(self.addr)
 	if host, port, _ := net.SplitHostPort(addr); unspecified(host) {
 		addr = "<its address>:" + port
 	}

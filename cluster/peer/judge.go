@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"log/slog"
 	"slices"
+
+	"github.com/onced/onced/internal/shell"
 )
 
 // This file decides which connections a node accepts. The dialer is the node that connects, and the
@@ -119,7 +121,7 @@ func refuse(code Code, format string, args ...any) verdict {
 
 // replaced returns the refusal of a node that the cluster knows by another data directory.
 func replaced(id, addr string) verdict {
-	return refuse(CodeReplaced, "this cluster knows %s by another data directory: is its volume mounted? If that is lost, remove the node with `onced node remove %[1]s` (or DELETE /v1/cluster/nodes/%[1]s) on a running one, then start this one empty, with --join %[2]s"+andAddIt+withoutQuorum, id, addr)
+	return refuse(CodeReplaced, "this cluster knows %s by another data directory: is its volume mounted? If that is lost, remove the node with `onced node remove %[1]s` (or DELETE /v1/cluster/nodes/%[1]s) on a running one, then start this one empty, with --join %[2]s"+andAddIt+withoutQuorum, id, shell.Quoted(addr))
 }
 
 // andAddIt follows the advice to use --join after a lost disk. A node refuses that flag beside --peers.
@@ -162,7 +164,10 @@ func judge(self local, dialer preface) verdict {
 
 // joinVia returns the address to name with --join in an error message: the dialer's, if it is known.
 func joinVia(self local, dialer preface) string {
-	return cmp.Or(self.addrOf(dialer.ID), "<address of a running node>")
+	if addr := self.addrOf(dialer.ID); addr != "" {
+		return shell.Quoted(addr)
+	}
+	return "<address of a running node>"
 }
 
 // judgeFromCluster judges connections for raft and for commands. Only the cluster's nodes make them.
@@ -194,9 +199,9 @@ func judgeDialer(self local, dialer preface) verdict {
 	case known:
 		return replaced(dialer.ID, self.addr)
 	case dialer.Cluster == self.roster.Cluster:
-		return refuse(CodeUnknownNode, "%s is not a node of this cluster: if it was removed, stop it; to have it back, start it empty, with --join %s, and add it"+SeeAddingANode, dialer.ID, self.addr)
+		return refuse(CodeUnknownNode, "%s is not a node of this cluster: if it was removed, stop it; to have it back, start it empty, with --join %s, and add it"+SeeAddingANode, dialer.ID, shell.Quoted(self.addr))
 	}
-	return refuse(CodeUnknownNode, "this cluster does not know %s: start it with --join %s, and add it with `onced node add %[1]s <its address>`"+SeeAddingANode, dialer.ID, self.addr)
+	return refuse(CodeUnknownNode, "this cluster does not know %s: start it with --join %s, and add it with `onced node add %[1]s <its address>`"+SeeAddingANode, dialer.ID, shell.Quoted(self.addr))
 }
 
 func judgeHello(self local, dialer preface) verdict {

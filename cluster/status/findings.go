@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/shell"
 )
 
 // Finding is something that needs an operator's action. Title and Advice are plain text, and may quote names that users chose.
@@ -284,7 +285,7 @@ func DuplicateFindings(f UniqueField) []Finding {
 		return nil
 	}
 	return finding(Notice, fmt.Sprintf("The unique field %q has %s from before it was enforced", f.Field, Counted(f.Duplicates, "duplicate")),
-		"List them with `onced unique duplicates %q`, and delete those that you do not need.", f.Field)
+		"List them with `onced unique duplicates %s`, and delete those that you do not need.", shell.Quoted(f.Field))
 }
 
 func tokenFindings(s Cluster) (all []Finding) {

@@ -2,6 +2,7 @@ package status
 
 import (
 	"fmt"
+	"os/exec"
 	"strings"
 	"testing"
 )
@@ -78,6 +79,16 @@ func TestANodeWithoutALeaderOrAQuorumSpeaksOnlyOfItself(t *testing.T) {
 		}
 		if got := Findings(s); len(got) != 1 || got[0].Severity != Unavailable || !strings.HasPrefix(got[0].String(), tc.want) {
 			t.Errorf("%+v: the findings are %q", tc, got)
+		}
+	}
+}
+
+func TestAnAdvisedCommandNamesItsFieldInAShell(t *testing.T) {
+	const field = "_id.$oid's"
+	for _, f := range []UniqueField{{Field: field, Duplicates: 1}} {
+		command := strings.Split(Findings(healthy(Cluster{Unique: []UniqueField{f}}))[0].Advice, "`")[1]
+		if got, err := exec.Command("sh", "-c", `onced() { printf %s "$3"; }; `+command).Output(); string(got) != field {
+			t.Errorf("%s names the field %q: %v", command, got, err)
 		}
 	}
 }

@@ -37,7 +37,7 @@ func TestAUniqueFieldIsManagedByCommands(t *testing.T) {
 	r := newResourceRig(t)
 	first, second := r.creates("a", `{"a/b":1}`), r.creates("b", `{"a/b":1}`)
 	r.says("unique add a/b", `The unique field "a/b" is complete, and covers 2 resources.`, "has 1 duplicate from before", "")
-	r.says("status", `unique fields "a/b" (complete), "email" (complete).`, `onced unique duplicates "a/b"`, "")
+	r.says("status", `unique fields "a/b" (complete), "email" (complete).`, "onced unique duplicates a/b", "")
 	var listed api.Duplicate
 	if err := json.Unmarshal([]byte(r.says("unique duplicates a/b", "duplicate_of", "", "")), &listed); err != nil || listed != (api.Duplicate{Namespace: "default", ID: second, Of: first}) {
 		t.Errorf("the duplicate is %v: %v", listed, err)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/onced/onced/internal/durable"
 	"github.com/onced/onced/internal/input"
+	"github.com/onced/onced/internal/shell"
 )
 
 // This file reads and writes the cluster file. Errors say which command fixes them.
@@ -86,7 +87,7 @@ func (f *File) Create(path string) error {
 	}
 	out, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if errors.Is(err, fs.ErrExist) {
-		return fmt.Errorf("%s exists: a second CA would split the cluster. `onced cert rotate %s` replaces the CA while the nodes run", path, path)
+		return fmt.Errorf("%s exists: a second CA would split the cluster. `onced cert rotate %s` replaces the CA while the nodes run", path, shell.Quoted(path))
 	} else if err != nil {
 		return fmt.Errorf("write cluster file: %w", err)
 	}

@@ -43,7 +43,7 @@ var mayImport = map[string]struct{ code, tests string }{
 	"cluster":        {code: "cluster/clock cluster/rpc cluster/status fsm internal"},
 	"cluster/clock":  {},
 	"cluster/rpc":    {code: "cluster/raftfix fsm internal/frames"},
-	"cluster/status": {code: "fsm"},
+	"cluster/status": {code: "fsm internal/shell"},
 	"fsm":            {code: "internal/limits internal/yield"},
 
 	// Users' programs link all that client imports.
@@ -52,7 +52,7 @@ var mayImport = map[string]struct{ code, tests string }{
 	"examples": {code: "client", tests: "gateway/settlecheck"},
 	"tools":    {code: "gateway gateway/config gateway/remote api api/respond cluster cluster/status fsm client internal internal/tests"},
 
-	"internal/cert":        {code: "internal/durable internal/input internal/loglimit"},
+	"internal/cert":        {code: "internal/durable internal/input internal/loglimit internal/shell"},
 	"internal/configcheck": {},
 	"internal/dnscache":    {},
 	"internal/durable":     {},
@@ -68,6 +68,7 @@ var mayImport = map[string]struct{ code, tests string }{
 	"internal/loglimit":    {},
 	"internal/protocol":    {code: "internal/limits"},
 	"internal/shed":        {code: "internal/protocol"},
+	"internal/shell":       {},
 	"internal/timers":      {},
 	"internal/yield":       {},
 	"internal/tests":       {code: "api api/respond cluster cluster/status fsm internal", tests: "client"}, // it starts nodes

@@ -74,23 +74,3 @@ func NewTable(w io.Writer, heading string) *tabwriter.Writer {
 
 // Cell returns s for a table, where a tab would begin another column, and a line break a row.
 func Cell(s string) string { return string(escapeControls([]byte(s), "")) }
-
-// ShellQuoted returns s as one word for a shell. Text with control characters gets the form
-// $'a\x09b', which bash, zsh and ksh read.
-func ShellQuoted(s string) string {
-	if s != "" && strings.Trim(s, "ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789._-/,:@%+") == "" {
-		return s
-	}
-	if utf8.ValidString(s) && !strings.ContainsFunc(s, isControl) {
-		return "'" + strings.ReplaceAll(s, "'", `'\''`) + "'"
-	}
-	var out strings.Builder
-	for _, b := range []byte(s) {
-		if b < ' ' || b > '~' || b == '\'' || b == '\\' {
-			fmt.Fprintf(&out, `\x%02x`, b)
-		} else {
-			out.WriteByte(b)
-		}
-	}
-	return "$'" + out.String() + "'"
-}

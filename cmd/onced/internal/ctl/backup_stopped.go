@@ -14,6 +14,7 @@ import (
 	"github.com/onced/onced/cluster/backup"
 	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/shell"
 )
 
 // fromDataDir backs up a stopped node. If its files are damaged, it writes what is readable, and still
@@ -71,7 +72,7 @@ func printDamage(w io.Writer, d backup.Damage) {
 		if k == (fsm.Key{}) {
 			return ifZero
 		}
-		return console.ShellQuoted(k.Key) + " --namespace=" + console.ShellQuoted(k.Namespace)
+		return shell.Quoted(k.Key) + " --namespace=" + shell.Quoted(k.Namespace)
 	}
 	for _, k := range d.Loss.Keys {
 		fmt.Fprintf(w, "Lost: %s\n", name(k, ""))

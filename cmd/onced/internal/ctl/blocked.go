@@ -20,6 +20,7 @@ import (
 	"github.com/onced/onced/internal/input"
 	"github.com/onced/onced/internal/limits"
 	"github.com/onced/onced/internal/protocol"
+	"github.com/onced/onced/internal/shell"
 )
 
 // This file has `onced key list --blocked` and `onced key resolve-many`.
@@ -56,7 +57,7 @@ func (c *keyListCmd) showBlocked(s *console.Session, query url.Values) error {
 		fmt.Fprintf(s.Stdout, "Showing %d of %d blocked keys. onced key resolve-many resolves them in bulk, oldest first.\n", len(page.Keys), page.Total)
 	}
 	if page.Next != "" {
-		fmt.Fprintf(s.Stdout, "For the next page, add --after=%s\n", console.ShellQuoted(page.Next))
+		fmt.Fprintf(s.Stdout, "For the next page, add --after=%s\n", shell.Quoted(page.Next))
 	}
 	return nil
 }
@@ -173,11 +174,11 @@ func (c *keyResolveManyCmd) resolve(s *console.Session, keys []api.Record, body 
 
 // keyArguments returns the arguments of `onced key resolve` that name k.
 func keyArguments(k api.Record) string {
-	key := console.ShellQuoted(k.Key)
+	key := shell.Quoted(k.Key)
 	if strings.HasPrefix(k.Key, "-") { // it would look like a flag
 		key = "--key=" + key
 	}
-	return key + " --namespace=" + console.ShellQuoted(k.Namespace)
+	return key + " --namespace=" + shell.Quoted(k.Namespace)
 }
 
 // printBlocked prints a table that usually fits into 100 columns. The line below each row has the

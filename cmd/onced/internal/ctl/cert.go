@@ -9,6 +9,7 @@ import (
 	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/internal/cert"
+	"github.com/onced/onced/internal/shell"
 )
 
 // CertCmd has the commands for the cluster file (package cert).
@@ -36,7 +37,7 @@ func (c *certInitCmd) Run(s *console.Session) error {
 		return err
 	}
 	return s.Printf("%s: created the CA of a new cluster (%s). Anyone who can read this file has admin rights.\n"+
-		"Copy it to every host of the cluster, make it readable by the user that runs onced, and start each node with --tls %s.\n", c.File, f.Digest(), console.ShellQuoted(c.File))
+		"Copy it to every host of the cluster, make it readable by the user that runs onced, and start each node with --tls %s.\n", c.File, f.Digest(), shell.Quoted(c.File))
 }
 
 type certCACmd struct{ clusterFile }
@@ -131,7 +132,7 @@ func (c *certRotateCmd) Run(s *console.Session) error {
 	}
 	for _, g := range report.Gateways {
 		if g.Missing != "" && !c.Force {
-			return fmt.Errorf("the gateway %s does not trust %q yet, and would lose its connection to the cluster: replace its --tls file with the output of `onced cert ca %s`, and wait 10 s. To continue anyway, pass --force", g.Name, g.Missing, console.ShellQuoted(c.File))
+			return fmt.Errorf("the gateway %s does not trust %q yet, and would lose its connection to the cluster: replace its --tls file with the output of `onced cert ca %s`, and wait 10 s. To continue anyway, pass --force", g.Name, g.Missing, shell.Quoted(c.File))
 		}
 	}
 	if f, err = f.Rotate(time.Now()); err != nil {
@@ -140,5 +141,5 @@ func (c *certRotateCmd) Run(s *console.Session) error {
 	if err := f.Replace(c.File); err != nil {
 		return err
 	}
-	return s.Printf("%s: "+nextSteps[f.Step()], console.ShellQuoted(c.File))
+	return s.Printf("%s: "+nextSteps[f.Step()], shell.Quoted(c.File))
 }

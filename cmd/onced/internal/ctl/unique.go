@@ -16,6 +16,7 @@ import (
 	"github.com/onced/onced/internal/holder"
 	"github.com/onced/onced/internal/limits"
 	"github.com/onced/onced/internal/protocol"
+	"github.com/onced/onced/internal/shell"
 )
 
 // UniqueCmd is `onced unique`. `onced status` lists the fields.
@@ -130,7 +131,7 @@ func (c *uniqueAddCmd) Run(s *console.Session) error {
 func (c *uniqueAddCmd) warnIfUnused(s *console.Session) {
 	if page, err := c.firstDuplicate(s); err == nil && page.Unused {
 		fmt.Fprintf(s.Stderr, "Warning: No stored resource has a value in the field %q. If its path inside data is wrong, undo this with `onced unique remove %s`.\n",
-			c.Field, console.ShellQuoted(c.Field))
+			c.Field, shell.Quoted(c.Field))
 	}
 }
 
