@@ -6,22 +6,15 @@ import (
 	"net/http"
 	"slices"
 	"strings"
-	"unicode"
-	"unicode/utf8"
 
 	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/internal/jsonbody"
-	"github.com/onced/onced/internal/limits"
 	"github.com/onced/onced/internal/protocol"
 )
 
 // This file serves /v1/unique, where operators manage the cluster's unique fields. GET /v1/cluster shows their states.
-
-// MaxUniqueFields is how many fields a cluster may have. Each costs every create a pass over its data.
-const MaxUniqueFields = 64
 
 // addUnique serves POST /v1/unique. It responds with the field's status as soon as the build has begun.
 func (s *server) addUnique(x *exchange) error {
@@ -31,10 +24,8 @@ func (s *server) addUnique(x *exchange) error {
 		return err
 	}
 	x.target = field
-	if names := s.cluster.UniqueFields().Names(); !slices.Contains(names, field) {
-		if err := s.checkNewField(field, force, len(names)); err != nil {
-			return err
-		}
+	if err := s.checkNewField(field, force); err != nil {
+		return err
 	}
 	o, err := s.cluster.Propose(x.context(), &fsm.Command{Kind: fsm.Kind_ADD_UNIQUE, UniqueFields: []string{field}})
 	if err == nil {
@@ -51,35 +42,17 @@ func (s *server) addUnique(x *exchange) error {
 	return x.sendValue(http.StatusAccepted, all[i])
 }
 
-// checkNewField refuses a name that would not match what its author meant. fields is how many the cluster has.
-func (s *server) checkNewField(name string, force bool, fields int) error {
-	switch {
-	case name == "":
-		return wrong("field", `send the path of the field inside data, such as "email" or "tickets.seat"`)
-	case len(name) > limits.MaxKey || !utf8.ValidString(name) || strings.ContainsFunc(name, unicode.IsControl):
-		return wrongValue("field", name, "use up to 255 bytes of UTF-8, without control characters")
-	case fields >= MaxUniqueFields:
-		return protocol.Conflict.With(fmt.Sprintf("the cluster has %d unique fields, and allows %d: remove one first", fields, MaxUniqueFields))
-	}
-	why := whyBadNewField(name)
-	if why == "" || force {
-		return nil
-	}
-	if used, err := s.cluster.HasEntries(name); used || err != nil {
+// checkNewField refuses a field for which the cluster has no room, and a name that would not match what its author meant.
+func (s *server) checkNewField(name string, force bool) error {
+	fields := s.cluster.UniqueFields()
+	if err := fields.CheckRoom(name); err != nil || fields.Meta.UniqueField(name) != nil {
 		return err
 	}
-	return wrongValue("field", name, why+`. If your data really has this name, add it with --force, or "force":true`)
-}
-
-// whyBadNewField is jsonbody.WhyBadUniqueField for a single name. Unlike those of --unique, it was not split at commas, nor trimmed.
-func whyBadNewField(name string) string {
-	switch {
-	case jsonbody.IsSeveralNames(name):
-		return "it is read as a single name: add each field on its own"
-	case strings.TrimSpace(name) != name:
-		return "the name begins or ends with a space: leave that out"
+	used, err := s.cluster.HasEntries(name)
+	if why := cluster.WhyBadFieldName(name, force || used); why != "" {
+		return wrong("field", fmt.Sprintf("got %.70q: %s", name, why))
 	}
-	return jsonbody.WhyBadUniqueField(name)
+	return err
 }
 
 // removeUnique serves DELETE /v1/unique/{field}. The field is no longer enforced, and its entries go in the background.

@@ -284,7 +284,7 @@ func TestADoubtfulFieldNeedsForce(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		c := startLive(t)
 		for body, advice := range map[string]string{
-			`{}`: "send the path", `{"field":"a\nb","force":true}`: "control characters", `{"field":"user[email]"}`: "write user.email",
+			`{}`: "use the path", `{"field":"a\nb","force":true}`: "control characters", `{"field":"user[email]"}`: "write user.email",
 			`{"field":"email phone"}`: "each field on its own", `{"field":"email,phone"}`: "each field on its own", `{"field":"email "}`: "ends with a space",
 		} {
 			c.wants(0, "POST", "/v1/unique", body, 400, advice)

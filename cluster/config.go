@@ -58,9 +58,6 @@ type Config struct {
 	UnsafeForUpgrade error `kong:"-"`
 	// Unique are the fields of --unique. The node adds them to the cluster's unique fields.
 	Unique []string `kong:"-"`
-	// DoubtfulUnique has the names in Unique that look like typing errors, each with its error. The node stops
-	// with that error, unless the cluster uses the name already.
-	DoubtfulUnique map[string]error `kong:"-"`
 	// UniqueStep is how many resources or values one log entry adds to the index of a unique field. Default 1,000.
 	UniqueStep int `kong:"-"`
 	// Version is the release of this program. The node's status shows it.

@@ -191,6 +191,9 @@ func (n *Node) Ready() error {
 	if !meta.Bound() { // the command BIND, which names a new cluster and its nodes, is not applied yet
 		return errNotBound
 	}
+	if err := n.UniqueFields().CheckRoom(n.cfg.Unique...); err != nil { // the node is about to stop, so a rollout must not continue
+		return err
+	}
 	if meta.FeatureLevel < fsm.OldestLevel {
 		n.ready.oldReleaseLog.Do(func() { n.log.Warn(ErrOldRelease.Error()) })
 		return ErrOldRelease

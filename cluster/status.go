@@ -33,7 +33,7 @@ func (n *Node) Status(ctx context.Context) (status.Cluster, error) {
 	meta := n.state.Meta()
 	s := status.Cluster{
 		ClusterID: status.FormatID(meta.ClusterId), Nodes: []status.Node{}, ClusterTime: status.Stamp(n.Now()), FeatureLevel: meta.FeatureLevel,
-		Node: n.cfg.NodeID, Version: n.cfg.Version, Records: status.RecordsOf(meta), Unique: status.UniqueFieldsOf(meta),
+		Node: n.cfg.NodeID, Version: n.cfg.Version, Records: status.RecordsOf(meta), Unique: n.uniqueStatus(meta),
 		Gateways: []status.Gateway{}, TimeAhead: n.clock.AheadOfClocks().Milliseconds(),
 	}
 	if !n.raft.running.Load() {

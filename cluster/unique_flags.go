@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 
 	"github.com/onced/onced/fsm"
@@ -12,41 +11,57 @@ import (
 
 // A node's --unique adds fields to the cluster's list, and keeps them there. Leaving the flag out removes nothing.
 
-// ErrUnknownField stops a node with a name of Config.DoubtfulUnique that the cluster has never used.
-var ErrUnknownField = errors.New("the cluster has no such unique field")
+// ErrUniqueFlag stops a node whose --unique has a field that the cluster lacks, and that `onced unique add` would refuse.
+var ErrUniqueFlag = errors.New("--unique cannot be applied")
 
-// errVetting is why such a node is not ready until it knows that.
+// errVetting is why a node with a doubtful name is not ready until it knows whether the cluster uses that name.
 var errVetting = errors.New("this node has yet to learn whether the cluster has the fields of its --unique")
 
 // keepFlagsListed adds the fields of this node's flags whenever the cluster lacks them.
 func (n *Node) keepFlagsListed() {
-	if err := n.vetFlags(); err != nil {
-		if n.context.Err() == nil {
-			n.fail(err)
-		}
-		return
-	}
-	n.vetting.Store(false)
-	for range every(n.context, checkInterval) {
-		for _, name := range n.cfg.Unique {
-			if u := n.UniqueFields(); u.Shared() && u.Meta.Bound() && u.Meta.UniqueField(name) == nil {
-				_, _ = n.Propose(n.context, &fsm.Command{Kind: fsm.Kind_ADD_UNIQUE, UniqueFields: []string{name}}) // the next round shows a failure
+	err := n.vetFlags()
+	if err == nil {
+		n.vetting.Store(false)
+		for range every(n.context, checkInterval) {
+			if err = n.listFlags(); err != nil {
+				break
 			}
 		}
 	}
+	if n.context.Err() == nil {
+		n.fail(err)
+	}
 }
+
+// listFlags adds the missing fields once. It fails only if the cluster has no room for them.
+func (n *Node) listFlags() error {
+	u := n.UniqueFields()
+	if !u.Shared() || !u.Meta.Bound() || len(u.unlisted(u.Flags)) == 0 || n.ReadBarrier(n.context) != nil {
+		return nil
+	}
+	u = n.UniqueFields()
+	if err := u.CheckRoom(u.Flags...); err != nil {
+		return fmt.Errorf("%w: %w", ErrUniqueFlag, err)
+	}
+	for _, name := range u.unlisted(u.Flags) {
+		_, _ = n.Propose(n.context, &fsm.Command{Kind: fsm.Kind_ADD_UNIQUE, UniqueFields: []string{name}}) // the next round shows a failure
+	}
+	return nil
+}
+
+func isDoubtfulField(name string) bool { return WhyBadFieldName(name, false) != "" }
 
 // vetFlags fails for a doubtful name, unless the cluster lists it, or has index entries under it. It refuses
 // a name only after this node has caught up: a node that has just joined or crashed may lack either.
 func (n *Node) vetFlags() error {
-	for _, name := range slices.Sorted(maps.Keys(n.cfg.DoubtfulUnique)) {
-		for caughtUp := false; ; caughtUp = n.ReadBarrier(n.context) == nil {
+	for _, name := range n.cfg.Unique {
+		for caughtUp := false; isDoubtfulField(name); caughtUp = n.ReadBarrier(n.context) == nil {
 			known, err := n.knowsField(name)
 			if known {
 				break
 			}
 			if err == nil && caughtUp {
-				return fmt.Errorf("%w: %w", ErrUnknownField, n.cfg.DoubtfulUnique[name])
+				return fmt.Errorf("%w: the cluster has no field %q: %s", ErrUniqueFlag, name, WhyBadFieldName(name, false))
 			}
 			if err := n.backOff(n.context, 2, nil); err != nil {
 				return err

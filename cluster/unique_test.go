@@ -135,7 +135,7 @@ func TestADoubtfulFlagStopsANodeOnlyIfTheClusterDoesNotUseIt(t *testing.T) {
 		var flag string
 		c := startCluster(t, 3, func(cfg *Config) {
 			if flag != "" {
-				cfg.Unique, cfg.DoubtfulUnique = []string{flag}, map[string]error{flag: errors.New("write another name")}
+				cfg.Unique = []string{flag}
 			}
 		})
 		i := c.follower()
@@ -159,7 +159,7 @@ func TestADoubtfulFlagStopsANodeOnlyIfTheClusterDoesNotUseIt(t *testing.T) {
 			}
 			return len(c.nodes[i].Fatal()) > 0
 		})
-		if err := <-c.nodes[i].Fatal(); !errors.Is(err, ErrUnknownField) || !strings.Contains(err.Error(), "write another name") {
+		if err := <-c.nodes[i].Fatal(); !errors.Is(err, ErrUniqueFlag) || !strings.Contains(err.Error(), "write typo.a") {
 			t.Errorf("it stops with %v", err)
 		}
 		if f := c.nodes[c.leader()].Meta().UniqueField(flag); f != nil {
@@ -177,6 +177,56 @@ func TestTheTimeOfAStepStartsAtItsFirstResource(t *testing.T) {
 		}
 		if time.Sleep(stepTime); !timeIsUp() {
 			t.Error("the step does not end")
+		}
+	})
+}
+
+func TestAFlagAddsNoFieldBeyondTheLimit(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		var flags []string
+		c := startCluster(t, 3, func(cfg *Config) { cfg.Unique = flags })
+		i := c.follower()
+		c.stop(i) // so its own state has room
+		for n := range MaxUniqueFields - 1 {
+			c.addUnique(fmt.Sprint("f", n))
+		}
+		flags = []string{"f0", "last", "extra"}
+		c.restart(i)
+		eventually.True(t, "the node to stop", func() bool { return len(c.nodes[i].Fatal()) > 0 })
+		if err := <-c.nodes[i].Fatal(); !errors.Is(err, ErrUniqueFlag) || c.nodes[i].Ready() == nil {
+			t.Errorf("it stops with %v, or is ready", err)
+		}
+		flags = flags[:2]
+		c.restart(i)
+		c.awaitField("last", "complete", isComplete)
+		c.awaitReady()
+		if got := len(c.nodes[i].Meta().UniqueFields); got != MaxUniqueFields {
+			t.Errorf("the cluster has %d fields", got)
+		}
+	})
+}
+
+func TestTheStatusNamesAFieldThatMatchesNoResource(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		c := startCluster(t, 1, func(cfg *Config) { cfg.Unique = []string{"email"} })
+		c.addUnique("data.email")
+		c.awaitField("email", "complete", isComplete)
+		for i, step := range []struct{ data, want string }{{"", ""}, {`{"name":1}`, "data.email email"}, {`{"email":1}`, "data.email"}} {
+			if step.data != "" {
+				c.storeData(0, fmt.Sprint("r", i), step.data)
+			}
+			s, _ := c.nodes[0].Status(t.Context())
+			var unused []string
+			for _, f := range s.Unique {
+				if f.Unused {
+					unused = append(unused, f.Field)
+				}
+			}
+			if got := strings.Join(unused, " "); got != step.want {
+				t.Errorf("after %s, the unused fields are %q, want %q", step.data, got, step.want)
+			}
 		}
 	})
 }

@@ -260,7 +260,7 @@ func routeFindings(gateways []Gateway) (all []Finding) {
 
 func uniqueFindings(s Cluster) (all []Finding) {
 	for _, f := range s.Unique {
-		all = slices.Concat(all, BuildFindings(f, s), DuplicateFindings(f))
+		all = slices.Concat(all, BuildFindings(f, s), IndexFindings(f))
 	}
 	return all
 }
@@ -279,8 +279,12 @@ func BuildFindings(f UniqueField, s Cluster) []Finding {
 	return nil
 }
 
-// DuplicateFindings reports the resources that share a value of a unique field.
-func DuplicateFindings(f UniqueField) []Finding {
+// IndexFindings reports a unique field that matches no resource, and the resources that share a value.
+func IndexFindings(f UniqueField) []Finding {
+	if f.Unused {
+		return finding(Notice, fmt.Sprintf("No stored resource has a value in the unique field %q", f.Field),
+			"If its path inside data is wrong, add the right one, and run `onced unique remove %s`.", shell.Quoted(f.Field))
+	}
 	if f.Duplicates == 0 {
 		return nil
 	}

@@ -85,7 +85,7 @@ func TestANodeWithoutALeaderOrAQuorumSpeaksOnlyOfItself(t *testing.T) {
 
 func TestAnAdvisedCommandNamesItsFieldInAShell(t *testing.T) {
 	const field = "_id.$oid's"
-	for _, f := range []UniqueField{{Field: field, Duplicates: 1}} {
+	for _, f := range []UniqueField{{Field: field, Duplicates: 1}, {Field: field, Unused: true}} {
 		command := strings.Split(Findings(healthy(Cluster{Unique: []UniqueField{f}}))[0].Advice, "`")[1]
 		if got, err := exec.Command("sh", "-c", `onced() { printf %s "$3"; }; `+command).Output(); string(got) != field {
 			t.Errorf("%s names the field %q: %v", command, got, err)

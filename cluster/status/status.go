@@ -179,6 +179,8 @@ type UniqueField struct {
 	// Indexed is how many resources the index covers. While the field is removed, it counts the index entries that were passed.
 	Indexed    int64 `json:"indexed"`
 	Duplicates int64 `json:"duplicates"`
+	// Unused: the field is complete, and there are resources, but none has a value in it.
+	Unused bool `json:"unused,omitzero"`
 	// StuckAt is a resource with more than fsm.MaxIndexedValues values. The build continues once it is deleted.
 	StuckAt *ResourceName `json:"stuck_at,omitempty"`
 }

@@ -177,7 +177,7 @@ func (c *serveCmd) serve(ctx context.Context, server *link.Server, proxy *gatewa
 		c.drain(context.WithoutCancel(ctx), server, proxy, node, log)
 	case err := <-node.Fatal():
 		fault = fmt.Errorf("node %s cannot continue: %w", c.NodeID, err)
-		if errors.Is(err, fsm.ErrLaterRelease) || errors.Is(err, cluster.ErrUnknownField) {
+		if errors.Is(err, fsm.ErrLaterRelease) || errors.Is(err, cluster.ErrUniqueFlag) {
 			fault = &settingsError{fault}
 		}
 		server.Close()

@@ -109,7 +109,7 @@ func (c *serveCmd) clusterConfig(certificates *cert.Keeper, log *slog.Logger, me
 	}
 	node.RequestTimeout, node.Settings, node.Version, node.Log, node.Metrics = c.ReqTimeout, c.sharedSettings(), version, log, metrics
 	node.UnsafeForUpgrade = c.newlyObeyedVariables()
-	node.Unique, node.DoubtfulUnique = c.Unique, c.doubtfulUnique()
+	node.Unique = c.Unique
 	return node
 }
 

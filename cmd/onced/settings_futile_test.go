@@ -105,14 +105,16 @@ func TestAPlaceholderInTheDataDirectoryStopsOnlyANewNode(t *testing.T) {
 
 func TestConfigCheckExplains(t *testing.T) {
 	for file, want := range map[string]string{
-		"data-dir: ${HOME}/onced":                  "${HOME} is not expanded, so the node uses a directory with that literal name",
-		"data-dir: '%DATA%'":                       "%DATA% is not expanded",
-		"raft-advertise: $(POD_NAME).onced:7001":   "$(POD_NAME) is not expanded",
-		"unique: ['$.cards[0].id']":                "write cards.0.id",
-		ofAGateway + "ignore: ['.items[].at']":     "write items.*.at",
-		"peers:\n\tn1: 127.0.0.1:7001":             "line 2: the line is indented with a tab",
-		"node-id: n1\nttl:\u00a024h":               "line 2: the line contains a no-break space (U+00A0)",
-		"node-id: n1\n\u00a0\u00a0ttl: 24h # \t ü": "line 2: the line contains a no-break space (U+00A0)",
+		"data-dir: ${HOME}/onced":                    "${HOME} is not expanded, so the node uses a directory with that literal name",
+		"data-dir: '%DATA%'":                         "%DATA% is not expanded",
+		"raft-advertise: $(POD_NAME).onced:7001":     "$(POD_NAME) is not expanded",
+		"unique:\n- email, phone":                    "write email,phone",
+		"unique: [" + strings.Repeat("a", 256) + "]": "use up to 255 bytes",
+		"unique: ['$.cards[0].id']":                  "write cards.0.id",
+		ofAGateway + "ignore: ['.items[].at']":       "write items.*.at",
+		"peers:\n\tn1: 127.0.0.1:7001":               "line 2: the line is indented with a tab",
+		"node-id: n1\nttl:\u00a024h":                 "line 2: the line contains a no-break space (U+00A0)",
+		"node-id: n1\n\u00a0\u00a0ttl: 24h # \t ü":   "line 2: the line contains a no-break space (U+00A0)",
 	} {
 		if out, err := checked(t, file); err == nil || strings.Count(out, "\n") != 1 || !strings.Contains(out, want) {
 			t.Errorf("%s: %v: %swant %s", file, err, out, want)

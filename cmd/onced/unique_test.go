@@ -51,7 +51,7 @@ func TestAUniqueFieldIsManagedByCommands(t *testing.T) {
 	r.says("unique remove a/b --no-wait", "no longer unique", "", "")
 	r.says("unique add a/b", "is complete", "", "") // after the removal has ended
 	r.says("unique remove a/b", "no longer unique", "", "")
-	r.says("status", `unique fields "email" (complete).`, "", "")
+	r.says("status", `unique fields "email" (complete).`, "onced unique remove email", "")
 
 	r.says("unique add user[email]", "", "", "write user.email")
 	r.says("unique add user[email] --force", "is complete", "onced unique remove 'user[email]'", "")
@@ -60,11 +60,13 @@ func TestAUniqueFieldIsManagedByCommands(t *testing.T) {
 func TestAddingAFieldThatNoResourceHasWarns(t *testing.T) {
 	r := newResourceRig(t)
 	r.says("unique add phone", "covers 0 resources", "", "") // an empty store says nothing about the path
+	r.says("unique add data.email", "covers 0 resources", "you probably mean email", "")
 	r.creates("a", `{"tickets":[{"seat":"A1"}]}`)
 	r.says("unique add tickets.seat", "is complete", "", "")
 	for range 2 { // also once the field is complete
-		r.says("unique add seat", "is complete", `No stored resource has a value in the field "seat"`, "")
+		r.says("unique add seat", "is complete", `No stored resource has a value in the unique field "seat"`, "")
 	}
+	r.says("status", `"seat" (complete)`, `a value in the unique field "seat"`, "")
 }
 
 func TestAStuckBuildFailsItsCommands(t *testing.T) {

@@ -14,9 +14,9 @@ import (
 	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/cmd/onced/internal/console"
 	"github.com/onced/onced/internal/holder"
+	"github.com/onced/onced/internal/jsonbody"
 	"github.com/onced/onced/internal/limits"
 	"github.com/onced/onced/internal/protocol"
-	"github.com/onced/onced/internal/shell"
 )
 
 // UniqueCmd is `onced unique`. `onced status` lists the fields.
@@ -108,6 +108,9 @@ func (c *uniqueAddCmd) Run(s *console.Session) error {
 	if err := c.ask(s, http.MethodPost, "/v1/unique", nil, map[string]any{"field": c.Field, "force": c.Force}, &field); err != nil {
 		return err
 	}
+	if warning := jsonbody.UniqueFieldWarning(c.Field); warning != "" {
+		fmt.Fprintf(s.Stderr, "Warning: %s.\n", warning)
+	}
 	if field.State != status.UniqueComplete {
 		if c.NoWait {
 			return s.Printf("The unique field %q is being built: `onced status` shows its progress.\n", c.Field)
@@ -120,19 +123,11 @@ func (c *uniqueAddCmd) Run(s *console.Session) error {
 			return err
 		}
 	}
-	warnOf(s, status.DuplicateFindings(field))
-	if field.Indexed > 0 {
-		c.warnIfUnused(s)
+	if page, err := c.firstDuplicate(s); err == nil { // unlike the status, the page is up to date. The field is complete, so an error fails nothing
+		field.Unused = page.Unused && field.Indexed > 0
 	}
+	warnOf(s, status.IndexFindings(field))
 	return s.Printf("The unique field %q is complete, and covers %s.\n", c.Field, status.Counted(field.Indexed, "resource"))
-}
-
-// warnIfUnused catches a mistyped path, whose build succeeds like any other. The field is complete, so an error fails nothing.
-func (c *uniqueAddCmd) warnIfUnused(s *console.Session) {
-	if page, err := c.firstDuplicate(s); err == nil && page.Unused {
-		fmt.Fprintf(s.Stderr, "Warning: No stored resource has a value in the field %q. If its path inside data is wrong, undo this with `onced unique remove %s`.\n",
-			c.Field, shell.Quoted(c.Field))
-	}
 }
 
 func (c *uniqueAddCmd) firstDuplicate(s *console.Session) (page api.DuplicatePage, _ error) {
