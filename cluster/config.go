@@ -50,9 +50,9 @@ type Config struct {
 	Certificates *cert.Keeper `kong:"-"`
 	// CacheBytes is the memory for the caches of the state. Default 128 MiB.
 	CacheBytes int64 `kong:"-"`
-	// Settings is the text of the settings outside Config that must be the same on all nodes, such as
-	// --ttl. The node's status shows a digest of it.
-	Settings string `kong:"-"`
+	// Settings returns the text of the settings outside Config that must be the same on all nodes, such as
+	// --ttl, as this node would have it with these fields in --unique. The node's status shows a digest of it.
+	Settings func(unique []string) string `kong:"-"`
 	// UnsafeForUpgrade says why the settings must not be used in a cluster that 0.18.0 or an earlier release has
 	// served, until all nodes are upgraded. The node stops with this error in such a cluster. Default: they may be used.
 	UnsafeForUpgrade error `kong:"-"`

@@ -11,6 +11,7 @@ import (
 
 	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/protocol"
 )
 
 func (n *Node) condition() status.Condition {
@@ -98,8 +99,20 @@ func (n *Node) nodeStatus(ctx context.Context, srv raft.Server, request ping) (s
 		s.LastContact = new(status.Stamp(last.at.UnixMilli()))
 	}
 	s.HTTPAddr, s.AppliedIndex, s.SettingsDigest, s.Healthy, s.Reason = response.HTTPAddr, response.Applied, response.Settings, response.Ready, response.Reason
+	if n.UniqueFields().Shared() && s.SettingsDigest == n.cfg.settingsDigest(response.Unique) {
+		s.SettingsDigest = n.settings // the nodes differ at most in --unique, and all enforce the fields of any node's flag
+	}
 	s.TLS, s.ClusterFile, s.Condition = cmp.Or(response.TLS, "off"), response.File, response.Condition
 	return s, response
+}
+
+// settingsDigest returns the digest of a node with these settings, and with unique as its --unique.
+func (cfg Config) settingsDigest(unique []string) string {
+	text := ""
+	if cfg.Settings != nil {
+		text = cfg.Settings(unique)
+	}
+	return protocol.HashHex(text, 4)
 }
 
 // Leadership returns the leader that this node knows, and the last changes of leader.

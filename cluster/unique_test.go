@@ -3,6 +3,7 @@ package cluster
 import (
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -226,6 +227,23 @@ func TestTheStatusNamesAFieldThatMatchesNoResource(t *testing.T) {
 			}
 			if got := strings.Join(unused, " "); got != step.want {
 				t.Errorf("after %s, the unused fields are %q, want %q", step.data, got, step.want)
+			}
+		}
+	})
+}
+
+func TestNodesThatDifferOnlyInTheirUniqueFlagHaveTheSameSettings(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		c := startCluster(t, 3, func(cfg *Config) {
+			otherTTL := cfg.NodeID == "n3"
+			cfg.Unique = map[string][]string{"n2": {"phone"}}[cfg.NodeID]
+			cfg.Settings = func(unique []string) string { return fmt.Sprint(otherTTL, unique) }
+		})
+		c.awaitField("phone", "complete", isComplete)
+		for i := range 2 {
+			if s, _ := c.nodes[i].Status(t.Context()); !slices.Equal(s.NodesBySettings(), []string{"n1, n2", "n3"}) {
+				t.Errorf("n%d groups the nodes as %q", i+1, s.NodesBySettings())
 			}
 		}
 	})

@@ -328,7 +328,7 @@ func upkeepFindings(s Cluster) (all []Finding) {
 	}
 	if groups := s.NodesBySettings(); len(groups) > 1 { // also during a change, and if only some nodes run a gateway
 		notice("The nodes have different settings for keys ("+strings.Join(groups, " against ")+")",
-			"A request's result depends on its node. Compare --ttl, --lease, --unique and the gateway's settings with `onced config print`, and restart %s.", restartAdvice(s))
+			"A request's result depends on its node. Compare --ttl, --lease and the gateway's settings with `onced config print`, and restart %s.", restartAdvice(s))
 	}
 	if open := s.nodesThat(func(n Node) bool { return n.TLS == "migration" }); open != "" {
 		notice("Unauthenticated access is allowed", "Remove --tls-migration from %s once all clients use TLS.", open)

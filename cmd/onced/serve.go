@@ -137,8 +137,8 @@ func (c *sharedFlags) logWarnings(log *slog.Logger, warnings []error) {
 // not every node needs to run.
 func (c *serveCmd) settingsInfo() prometheus.Collector {
 	return prometheus.NewGaugeFunc(prometheus.GaugeOpts{
-		Name: "onced_settings_info", Help: "Always 1. The label is a digest of --ttl, --lease and --unique, which must be the same on all nodes.",
-		ConstLabels: prometheus.Labels{"digest": protocol.HashHex(c.settingsForKeys(), 4)},
+		Name: "onced_settings_info", Help: "Always 1. The labels have --ttl and --lease, which must be the same on all nodes, and a digest of those and --unique.",
+		ConstLabels: prometheus.Labels{"digest": protocol.HashHex(c.settingsForKeys(c.Unique), 4), "ttl": c.Default.TTL.String(), "lease": c.Lease.String()},
 	}, func() float64 { return 1 })
 }
 

@@ -222,7 +222,7 @@ func TestNodesWhoseGatewaysDifferAreSeen(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			return c.clusterConfig(nil, nil, nil).Settings
+			return c.sharedSettings()(c.Unique)
 		}
 		s := settings()
 		if before, ok := seen[s]; ok || s != settings() {
@@ -236,7 +236,7 @@ func TestSettingsThatShouldAgreeAreTheSameInAnyOrder(t *testing.T) {
 	a := serveCmd{Unique: []string{"email", "phone"}, Lease: time.Hour}
 	b := serveCmd{Unique: []string{"phone", "email"}, Lease: time.Hour, NodeID: "n2"}
 	other := serveCmd{Unique: []string{"email"}, Lease: time.Hour}
-	settings := func(c serveCmd) string { return c.clusterConfig(nil, nil, nil).Settings }
+	settings := func(c serveCmd) string { return c.sharedSettings()(c.Unique) }
 	if settings(a) != settings(b) || settings(a) == settings(other) {
 		t.Errorf("got %q, %q, %q", settings(a), settings(b), settings(other))
 	}
@@ -255,7 +255,7 @@ func TestNodesOfReleasesAgree(t *testing.T) {
 		`"KeepHeaders":null,"Ignore":null,"Canonical":false,"Namespace":"authorization","NotRecorded":null},[{"Path":"/a","Methods":null,` +
 		`"Key":"","KeyMember":"","OnLapse":"","TTL":0,"Lease":0,"Timeout":0,"MaxRequest":0,"MaxResponse":0,` +
 		`"KeepHeaders":null,"Ignore":null,"Canonical":null,"Namespace":"","NotRecorded":[409]}]]`
-	if got := c.clusterConfig(nil, nil, nil).Settings; got != want {
+	if got := c.sharedSettings()(c.Unique); got != want {
 		t.Errorf("got  %s\nwant %s", got, want)
 	}
 }

@@ -113,21 +113,21 @@ func (c *serveCmd) clusterConfig(certificates *cert.Keeper, log *slog.Logger, me
 	return node
 }
 
-// sharedSettings returns, as a text, the settings that all nodes should share: they decide what a retry gets.
-func (c *serveCmd) sharedSettings() string {
-	settings := c.settingsForKeys()
-	if c.GatewayAddr == "" {
-		return settings
+// sharedSettings returns cluster.Config.Settings: the settings that all nodes should share, since they decide what a retry gets.
+func (c *serveCmd) sharedSettings() func(unique []string) string {
+	ofGateway := ""
+	if c.GatewayAddr != "" {
+		if name := c.serviceName(); name != "" {
+			ofGateway = fmt.Sprintf(" service=%q", name)
+		}
+		ofGateway += " gateway=" + c.requestSettings()
 	}
-	if name := c.serviceName(); name != "" {
-		settings += fmt.Sprintf(" service=%q", name)
-	}
-	return settings + " gateway=" + c.requestSettings()
+	return func(unique []string) string { return c.settingsForKeys(unique) + ofGateway }
 }
 
-// settingsForKeys is the part of sharedSettings that every node has.
-func (c *serveCmd) settingsForKeys() string {
-	return fmt.Sprintf("ttl=%v lease=%v unique=%q", c.Default.TTL, c.Lease, slices.Sorted(slices.Values(c.Unique)))
+// settingsForKeys is the part of sharedSettings that every node has. Nodes of all releases compare digests of it, so its form is fixed.
+func (c *serveCmd) settingsForKeys(unique []string) string {
+	return fmt.Sprintf("ttl=%v lease=%v unique=%q", c.Default.TTL, c.Lease, slices.Sorted(slices.Values(unique)))
 }
 
 // knownNames returns the host names that clients may use for a node on loopback. Without TLS, the

@@ -122,17 +122,18 @@ tests:
   - name: nodes that differ are noticed, but no rolling restart, upgrade or second cluster
     interval: 1m
     input_series:
-      - {series: 'onced_settings_info{job="changes", instance="a", digest="aa"}', values: "1x4 stale"}
-      - {series: 'onced_settings_info{job="changes", instance="a", digest="bb"}', values: "_x6 1x54"}
-      - {series: 'onced_settings_info{job="changes", instance="b", digest="aa"}', values: "1x10 stale"}
-      - {series: 'onced_settings_info{job="changes", instance="b", digest="bb"}', values: "_x12 1x48"}
-      - {series: 'onced_settings_info{job="changes", instance="c", digest="aa"}', values: "1x16 stale"}
-      - {series: 'onced_settings_info{job="changes", instance="c", digest="bb"}', values: "_x18 1x42"}
-      - {series: 'onced_settings_info{job="upgrades", instance="a", digest="cc"}', values: "_x5 1x55"}
-      - {series: 'onced_settings_info{job="upgrades", instance="b", digest="cc"}', values: "_x40 1x20"} # its old release lacks the metric
-      - {series: 'onced_settings_info{job="differs", instance="a", digest="aa"}', values: "1x60"}
-      - {series: 'onced_settings_info{job="differs", instance="b", digest="aa"}', values: "1x60"}
-      - {series: 'onced_settings_info{job="differs", instance="c", digest="bb"}', values: "1x60"}
+      - {series: 'onced_settings_info{job="changes", instance="a", digest="aa", ttl="24h0m0s", lease="30s"}', values: "1x4 stale"}
+      - {series: 'onced_settings_info{job="changes", instance="a", digest="bb", ttl="48h0m0s", lease="30s"}', values: "_x6 1x54"}
+      - {series: 'onced_settings_info{job="changes", instance="b", digest="aa", ttl="24h0m0s", lease="30s"}', values: "1x10 stale"}
+      - {series: 'onced_settings_info{job="changes", instance="b", digest="bb", ttl="48h0m0s", lease="30s"}', values: "_x12 1x48"}
+      - {series: 'onced_settings_info{job="changes", instance="c", digest="aa", ttl="24h0m0s", lease="30s"}', values: "1x16 stale"}
+      - {series: 'onced_settings_info{job="changes", instance="c", digest="bb", ttl="48h0m0s", lease="30s"}', values: "_x18 1x42"}
+      - {series: 'onced_settings_info{job="upgrades", instance="a", digest="cc", ttl="24h0m0s", lease="30s"}', values: "_x5 1x55"}
+      - {series: 'onced_settings_info{job="upgrades", instance="b", digest="cc"}', values: "1x60"} # its old release lacks the labels
+      - {series: 'onced_settings_info{job="upgrades", instance="c", digest="dd", ttl="24h0m0s", lease="30s"}', values: "1x60"} # another --unique
+      - {series: 'onced_settings_info{job="differs", instance="a", digest="aa", ttl="24h0m0s", lease="30s"}', values: "1x60"}
+      - {series: 'onced_settings_info{job="differs", instance="b", digest="aa", ttl="24h0m0s", lease="30s"}', values: "1x60"}
+      - {series: 'onced_settings_info{job="differs", instance="c", digest="bb", ttl="48h0m0s", lease="30s"}', values: "1x60"}
     promql_expr_test:
       - expr: 'count by (job, alertname) (count_over_time(ALERTS{alertstate="firing"}[2h]))'
         eval_time: 60m

@@ -16,7 +16,7 @@ func TestTheMetricOfTheSettingsDiffersOnlyIfTheyDo(t *testing.T) {
 	t.Parallel()
 	digestWith := func(flags ...string) string {
 		c := startProcesses(t, 1, flags...)
-		m := regexp.MustCompile(`\nonced_settings_info\{digest="(\w+)"\} 1\n`).FindStringSubmatch(c.call(0, "GET", "/metrics", "").body)
+		m := regexp.MustCompile(`\nonced_settings_info\{digest="(\w+)",lease="\w+",ttl="\w+"\} 1\n`).FindStringSubmatch(c.call(0, "GET", "/metrics", "").body)
 		if m == nil {
 			t.Fatalf("a node with %s lacks the metric", flags)
 		}
@@ -87,7 +87,7 @@ func TestTheLocalClusterNeverDiffersInSilence(t *testing.T) {
 	}
 	printed := pasteLocally(t, blocks)
 	for i, step := range steps {
-		warns := strings.Contains(printed[i], "Warning: the nodes differ in --ttl, --lease or --unique (n1, n3 against n2)")
+		warns := strings.Contains(printed[i], "Warning: the nodes differ in --ttl or --lease (n1, n3 against n2)")
 		if strings.Count(printed[i], "Restarted n") != step.restarts || warns != step.warns || !warns && strings.Contains(printed[i], "Warning") || strings.Contains(printed[i], " down  ") {
 			t.Errorf("%s: want %d restarts, three nodes, and a warning: %v. It prints:\n%s", step.command, step.restarts, step.warns, printed[i])
 		}

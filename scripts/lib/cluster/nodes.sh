@@ -32,7 +32,7 @@ report() {
 warn_if_nodes_differ() {
   local pattern='different settings for keys (\([^)]*\))'
   [[ $1 =~ $pattern ]] || return 0
-  say "Warning: the nodes differ in --ttl, --lease or --unique ${BASH_REMATCH[1]}. \"$self restart\" gives all of them the same settings." >&2
+  say "Warning: the nodes differ in --ttl or --lease ${BASH_REMATCH[1]}. \"$self restart\" gives all of them the same settings." >&2
 }
 
 # leader waits for the cluster to have a leader and prints its name.
