@@ -217,6 +217,8 @@ func withUnique(fields ...string) func(*Config) {
 
 func (n *node) ReserveCopy(int64) error { return nil } // its store is in memory
 
+func (n *node) Full() bool { return false }
+
 func (n *node) Now() int64 {
 	n.mu.Lock()
 	defer n.mu.Unlock()

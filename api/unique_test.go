@@ -319,3 +319,18 @@ func TestAnErasingDeleteLeavesNoCopyAtAnyNode(t *testing.T) {
 		c.creates(2, "ann-returns", ann, 201, id)
 	})
 }
+
+func TestAFullStoreRefusesACreateInsteadOfHoldingIt(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		c := startLive(t)
+		c.creates(0, "old", `{"email":"a"}`, 201)
+		for i := range c.nodes {
+			c.configs[i].MaxStore = 1
+			c.restart(i)
+		}
+		c.restart(0, "email")
+		c.creates(0, "new", `{"email":"b"}`, 507)
+		c.creates(0, "old", `{"email":"a"}`, 201)
+	})
+}

@@ -130,6 +130,9 @@ type allowance struct {
 	shortage error // of a node that had no headroom
 }
 
+// Full reports whether this node's store has reached --max-store.
+func (n *Node) Full() bool { return n.quota.full.Load() }
+
 // ReserveCopy returns nil once all reachable nodes have headroom for a copy of size bytes.
 func (n *Node) ReserveCopy(size int64) error {
 	a := &n.allowance
