@@ -16,7 +16,6 @@ import (
 type tcpState struct {
 	closed  bool // the client sends no more
 	reset   bool // it reads no more either
-	gaveUp  bool // it has reset, or has closed and sent its last packet over a second after its last data
 	unacked bool // its host has yet to confirm something that was sent
 }
 
@@ -52,13 +51,6 @@ func ConnContext(ctx context.Context, c net.Conn) context.Context {
 func HasClosed(r *http.Request) bool {
 	c, ok := r.Context().Value(clientKey{}).(*client)
 	return r.Context().Err() != nil || ok && stateOf(c.tcp).closed
-}
-
-// HasGivenUp reports whether the client of r has waited for its response, and then closed the connection. Unlike HasLeft it is
-// cheap, but not certain. It also misses most clients with TLS, which send data when they close.
-func HasGivenUp(r *http.Request) bool {
-	c, ok := r.Context().Value(clientKey{}).(*client)
-	return ok && stateOf(c.tcp).gaveUp
 }
 
 // ResetTime is how long a node waits for the TCP reset of a client that has disconnected: longer than a round trip.

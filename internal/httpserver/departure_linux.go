@@ -11,7 +11,6 @@ func stateOf(c *net.TCPConn) (state tcpState) {
 		if info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
 			reset := info.State == unix.BPF_TCP_CLOSE
 			state = tcpState{closed: reset || info.State == unix.BPF_TCP_CLOSE_WAIT, reset: reset, unacked: info.Unacked > 0}
-			state.gaveUp = reset || state.closed && info.Last_data_recv > info.Last_ack_recv+1000 // both say how many ms ago
 		}
 	})
 	return state

@@ -9,7 +9,6 @@ import (
 	"net"
 	"net/http"
 	"path/filepath"
-	"sync/atomic"
 	"testing"
 	"time"
 
@@ -22,7 +21,6 @@ type departures struct {
 	addr    string
 	trusted *tls.Config // nil for plain text
 	left    chan bool   // what HasLeft said
-	gaveUp  atomic.Bool // what HasGivenUp said before that
 }
 
 func serveDepartures(t *testing.T, secure bool) *departures {
@@ -38,7 +36,6 @@ func serveDepartures(t *testing.T, secure bool) *departures {
 	server := &http.Server{ConnContext: ConnContext, Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		// Nothing reads the body, so net/http does not watch the connection, and only the kernel can tell.
 		eventually.True(t, "the client to close", func() bool { return HasClosed(r) })
-		d.gaveUp.Store(HasGivenUp(r))
 		d.left <- HasLeft(r)
 		_, _ = io.WriteString(w, "served")
 	})}
@@ -97,22 +94,6 @@ func TestAClientThatHasLeftDiffersFromOneThatStillReads(t *testing.T) {
 		}
 		if body, err := io.ReadAll(res.Body); string(body) != "served" || res.Proto != "HTTP/1.1" {
 			t.Errorf("TLS %t: %s %q, %v", secure, res.Proto, body, err)
-		}
-	}
-}
-
-func TestAClientThatHasGivenUpDiffersFromOneThatHasEndedItsRequest(t *testing.T) {
-	for _, patience := range []time.Duration{0, 1500 * time.Millisecond} {
-		d, start := serveDepartures(t, false), time.Now()
-		_, tcp := d.send(t)
-		time.Sleep(patience) // the kernel measures this, so no fake clock would do
-		if err := tcp.CloseWrite(); err != nil {
-			t.Fatal(err)
-		}
-		atMost := time.Since(start)
-		<-d.left
-		if gaveUp := d.gaveUp.Load(); patience > 0 && !gaveUp || atMost < time.Second/2 && gaveUp {
-			t.Errorf("a client that has closed after %v has given up: %t", atMost, gaveUp)
 		}
 	}
 }
