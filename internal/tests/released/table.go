@@ -31,6 +31,7 @@ var All = []Release{
 	{"0.16.0", "b2343e769ce30578bf412d4d132a31de71e7b57b", 6, 8},
 	{"0.17.0", "e49317c02a6fdcfccf32b4e17429b1fe26f93436", 6, 8},
 	{"0.18.0", "6292119b8fcaf57d71fc6012b535467778f35ae5", 6, 8},
+	{"0.19.0", "69e971cca8edc125ed22ce36f2d85b71ed94687a", 7, 9},
 }
 
 // Last returns the latest release.

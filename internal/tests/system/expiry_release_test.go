@@ -12,18 +12,18 @@ import (
 )
 
 // The current version removes standalone records unread (fsm/standalone.go). A cluster that was rolled back to 0.10.0 has
-// such records that 0.10.0 has changed. Here the last release stores keys with a short TTL, and 0.10.0 changes them.
+// such records that 0.10.0 has changed. Here 0.18.0 stores keys with a short TTL, and 0.10.0 changes them.
 // They expire after the upgrade.
 func TestKeysThatARollbackHasChangedExpire(t *testing.T) {
 	t.Parallel()
 	released.Need(t)
-	last, release0100 := ofRelease(released.Last()), ofRelease(released.Named("0.10.0"))
+	release0180, release0100 := ofRelease(released.Named("0.18.0")), ofRelease(released.Named("0.10.0"))
 	built(t, release0100)
 	built(t, smallGenerations)
 	const ttl = 45 * time.Second
 	c := newProcesses(t, 1, "--ttl", ttl.String())
-	c.replace(0, last)
-	c.awaitLevel(released.Last().Level)
+	c.replace(0, release0180)
+	c.awaitLevel(released.Named("0.18.0").Level)
 	expiry := time.Now().Add(ttl - time.Second)
 	short := c.createSome(40, 300, 0)
 

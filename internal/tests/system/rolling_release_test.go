@@ -29,7 +29,7 @@ func upgradeWithDifferingFlags(t *testing.T) {
 	flags := [][]string{nil, {"--unique", "email"}, {"--unique", "email,user[name]"}}
 	c := newProcesses(t, 3)
 	built(t, smallGenerations)
-	c.binary = ofRelease(released.Last())
+	c.binary = ofRelease(released.Named("0.18.0")) // the last release in which each node enforces only its own flag
 	for i := range c.nodes {
 		c.extra = flags[i]
 		c.start(i)

@@ -88,7 +88,7 @@ check_api() {
   apidiff=$(tool apidiff golang.org/x/exp/cmd/apidiff $apidiff_version) || return 1
   mkdir "$dir" && git archive "$release" | tar -x -C "$dir" && (cd "$dir" && "$apidiff" -w "$dir.api" ./client) || return 1
   broken=$("$apidiff" -incompatible "$dir.api" ./client) || return 1
-  if grep -vxE -e '' -e '- (Config.AttemptTimeout|Config.MaxAnswer|MiddlewareConfig.TimeLimit|Slug|\(\*Error\).Slug): removed' <<<"$broken"; then
+  if grep . <<<"$broken"; then
     echo "these changes break programs that use the release $release"
     return 1
   fi
