@@ -64,3 +64,17 @@ func TestAResponseIsErased(t *testing.T) {
 		}
 	}
 }
+
+func TestAFlagWithoutAValueIsRefused(t *testing.T) {
+	s := newService(t)
+	for _, call := range [][2]string{
+		{"DELETE", "/resources/0198c0de-0000-7000-8000-000000000000?erase"}, {"DELETE", "/v1/keys/k?force"},
+		{"GET", "/v1/keys?all_namespaces"}, {"GET", "/resources?all_namespaces"},
+	} {
+		for _, end := range []string{"", "="} {
+			if body := s.send(call[0], call[1]+end, "").wants(400).body; !strings.Contains(body, "use true or false") {
+				t.Errorf("%s%s: %s", call, end, body)
+			}
+		}
+	}
+}
