@@ -223,7 +223,7 @@ func (n *Node) Propose(ctx context.Context, c *fsm.Command) (*fsm.Outcome, error
 		case err != nil:
 			return nil, err
 		case len(behind) > 0:
-			return nil, fmt.Errorf("%w: the response is erased, but %s may replay it until it has caught up: repeat the call after that", ErrConflict, strings.Join(behind, " or "))
+			return nil, fmt.Errorf("%w: the response is erased, but %s may replay it until it has caught up: no further call is needed, and `onced status` shows when every node is ready", ErrConflict, strings.Join(behind, " or "))
 		}
 	}
 	return r.Outcome, err

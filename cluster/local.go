@@ -29,6 +29,12 @@ func (l *local) predatesNode() bool {
 	return (meta.Bound() || l.peers.Joined()) && !l.admission.isIn(meta)
 }
 
+// mayBeWithdrawn reports whether an entry that forgets or erases the key is still unapplied after a restart (see type
+// unapplied). Call it before the lookup: if the entry were applied between lookup and call, the old record would be served.
+func (l *local) mayBeWithdrawn(namespace, key string) bool {
+	return l.unapplied.keys[fsm.Key{Namespace: namespace, Key: key}] && l.behindLog()
+}
+
 // decide decides a retry from this node's state, or returns nil if c must go through the log. The state
 // may be outdated, so decide trusts only a completed record that does not expire within MaxClockSkew.
 // Such a record changes only if an operator forgets it.
@@ -42,9 +48,7 @@ func (l *local) decide(c *fsm.Command) (_ *fsm.Outcome, known bool, _ error) {
 			return nil, rec != nil, err
 		}
 	}
-	// After a restart, an entry that forgets the key may still be unapplied (see type unapplied). Check
-	// that first: if it were applied between lookup and check, the forgotten record would be replayed.
-	if l.unapplied.keys[fsm.Key{Namespace: c.Namespace, Key: c.Key}] && l.behindLog() {
+	if l.mayBeWithdrawn(c.Namespace, c.Key) {
 		return nil, false, nil
 	}
 	rec, err := l.state.Lookup(c.Namespace, c.Key)
@@ -94,7 +98,7 @@ func (l *local) authenticate(secret string) *fsm.Token {
 	if l.predatesNode() {
 		return nil
 	}
-	behind := l.behindLog() // before the lookup, for the same reason as in decide
+	behind := l.behindLog() // before the lookup, for the same reason as in mayBeWithdrawn
 	now, ok := l.latest()
 	if !ok {
 		now = math.MaxInt64 // only tokens that never expire are accepted
@@ -119,15 +123,15 @@ func (l *local) behindLog() bool { return l.state.Applied() < l.unapplied.lastIn
 type unapplied struct {
 	keys      map[fsm.Key]bool // the keys that the entries forget or erase
 	tokens    map[string]bool  // ids of the tokens that they rotate or revoke
-	lastIndex uint64
-	time      int64 // the latest cluster time in them, in ms
+	lastIndex uint64           // of the last command, because State.Applied does not count raft's own entries
+	time      int64            // the latest cluster time in them, in ms
 }
 
 func (u *unapplied) note(entry *raft.Log) error {
-	u.lastIndex = entry.Index
 	if entry.Type != raft.LogCommand {
 		return nil
 	}
+	u.lastIndex = entry.Index
 	time, withdrawn, err := fsm.ReadWithdrawn(entry.Data) // withdrawn: the keys and tokens that it invalidates
 	u.time = max(u.time, time)
 	for _, key := range withdrawn.Keys {

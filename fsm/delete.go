@@ -43,6 +43,9 @@ func (t *transaction) deleteResource(c *Command) (*Outcome, error) {
 		f.Stuck = f.Stuck && !bytes.Equal(f.Cursor, key)
 	}
 	t.batch.Delete(key)
+	if c.Erase {
+		t.batch.Erase(key, t.meta.AppliedIndex)
+	}
 	t.meta.Resources--
 	return done(), nil
 }

@@ -148,6 +148,10 @@ func (t *transaction) erase(s slot, _ *Command) (*Outcome, error) {
 	case s.rec.Withheld != Withheld_NOT_WITHHELD:
 		return o, nil
 	}
+	t.batch.Erase(t.recordKey, t.meta.AppliedIndex)
+	if s.rec.Surface == Surface_SURFACE_CREATE { // its deleted resource had the same body, under an id that is no longer known
+		t.batch.Erase(appendName(nil, tableResource, s.namespace, ""), t.meta.AppliedIndex)
+	}
 	s.rec.Response = NewDroppedResponse(int(s.rec.Response.GetStatus()), nil)
 	return o, t.save(s)
 }

@@ -194,6 +194,9 @@ func (b *stoppedBackup) writeFork(ctx context.Context, fail func(error), fork *s
 			return fmt.Errorf("%w: %v", ErrPartial, b.damage.Log)
 		}
 	}
+	if err := copied.Purge(ctx); err != nil {
+		return err
+	}
 	return write(copied, b.damage.Lost(), b, b.progress)
 }
 

@@ -478,3 +478,13 @@ func TestABackupThatIsDiscardedIsNotReported(t *testing.T) {
 		t.Errorf("error %v, stderr %q, last request %s", err, &stderr, s.got)
 	}
 }
+
+func TestResolveMentionsTheLedgerOnlyForAKeyWithOutcomeChecks(t *testing.T) {
+	for record, want := range map[string]bool{`{"state":"unknown"}`: false, `{"state":"unknown","outcome_check":true}`: true} {
+		s := newStandIn(t, 200, record)
+		_, said, err := operate(t, nil, "key", "resolve", "k", "--status", "201", "--namespace", "pay/default", "--addr", s.addr())
+		if err != nil || strings.Contains(said, "ledger") != want {
+			t.Errorf("%s: it says %q (%v)", record, said, err)
+		}
+	}
+}

@@ -33,6 +33,7 @@ import (
 //	below 'o'         a key that is in no generation: there are few of them, or they come in order
 //	'v' number …      about the index file of the generation with that number (see indexing)
 //	'w'               the secret of the hash (see Pebble.seed)
+//	'w' prefix …      the mark of an erase (purge.go)
 //	'x', 'y'          left by releases up to 0.1.0 (see release010.go)
 //	'z' number key    a key of the generation with that number
 const (
@@ -152,11 +153,11 @@ func (s *generations) list() []*generation {
 	return slices.Clone(s.all)
 }
 
-// snapshot returns a snapshot of db, and all generations that can have keys in it.
-func (s *generations) snapshot(db *pebble.DB) (*pebble.Snapshot, []*generation) {
+// snapshot returns a view of db, and all generations that can have keys in it.
+func (s *generations) snapshot(db *pebble.DB) (view, []*generation) {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return db.NewSnapshot(), slices.Clone(s.all)
+	return newView(db), slices.Clone(s.all)
 }
 
 // location says where a key is stored. The generation is nil if the key is in none, or not stored.

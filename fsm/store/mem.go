@@ -54,6 +54,9 @@ func (m *Mem) Batch() Batch {
 	})
 }
 
+// Erase implements Batch for Mem, which keeps no old values.
+func (*overlay) Erase([]byte, uint64) {}
+
 // Sync implements Store. There is nothing to make durable.
 func (m *Mem) Sync() error { return nil }
 

@@ -18,7 +18,7 @@ func (p *Pebble) Batch() Batch {
 	w := &pebbleBatch{Pebble: p, locations: make(map[string]location, p.lastWrites/4)}
 	o := newOverlay(w, p.lastWrites, w.commit)
 	o.noteStored = w.noteStored
-	return o
+	return erasingBatch{o, w}
 }
 
 // pebbleBatch reads the store for a batch, and commits the batch's writes to it.
@@ -27,7 +27,8 @@ type pebbleBatch struct {
 	// locations says where the keys are that the batch has read, or knows to be stored. As it is the
 	// only writer, they are still there when it commits.
 	locations map[string]location
-	key       []byte // a buffer of writeKey
+	key       []byte   // a buffer of writeKey
+	marks     [][]byte // of erased keys (purge.go)
 }
 
 func (w *pebbleBatch) Get(key []byte) ([]byte, error) {
@@ -64,6 +65,11 @@ func (w *pebbleBatch) commit(writes map[string][]byte) error {
 	w.lastWrites = min(len(writes), 1024)
 	if err := w.checkStuck(); err != nil {
 		return err
+	}
+	for _, mark := range w.marks {
+		if err := b.Set(mark, nil, nil); err != nil {
+			return err
+		}
 	}
 	return storeError("commit to store", w.write(b, writes))
 }

@@ -83,7 +83,7 @@ func (p *Pebble) spansWith(hashes []uint64, g *generation, file *indexFile) []sp
 // files. So call Walk once the store is loaded, or if it is read-only: it does not wait for that.
 func (p *Pebble) Walk() iter.Seq2[Pair, error] {
 	return sequence(func(yield func(Pair) bool) error {
-		snapshot := p.db.NewSnapshot()
+		snapshot := newView(p.db)
 		defer snapshot.Close()
 		entries, err := rowFileEntries(snapshot) // an entry names a row file
 		if err != nil {
@@ -135,7 +135,7 @@ func yieldAll(yield func(Pair) bool, parts ...iter.Seq2[Pair, error]) error {
 }
 
 // scanRange yields Pebble's keys in [from, to). If to is nil, there is no upper bound.
-func scanRange(r pebble.Reader, from, to []byte) iter.Seq2[Pair, error] {
+func scanRange(r iterable, from, to []byte) iter.Seq2[Pair, error] {
 	return sequence(func(yield func(Pair) bool) error {
 		if to != nil && bytes.Compare(from, to) >= 0 {
 			return nil
@@ -186,7 +186,7 @@ func (c *cursor) nextSpan() bool {
 
 // scanGenerations merges these generations: it yields their keys in order. Of all[i] it reads
 // spans[i], as far as they are within limits.
-func scanGenerations(r pebble.Reader, all []*generation, spans [][]span, limits span) iter.Seq2[Pair, error] {
+func scanGenerations(r iterable, all []*generation, spans [][]span, limits span) iter.Seq2[Pair, error] {
 	return sequence(func(yield func(Pair) bool) error {
 		// waiting has a cursor for each generation that has more keys, sorted by its next key. enqueue
 		// inserts c. If c is not at a key, it first moves it to its next span, or drops it if there is none.

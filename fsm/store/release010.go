@@ -12,7 +12,6 @@ import (
 	"regexp"
 	"slices"
 
-	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/objstorage/objstorageprovider"
 	"github.com/cockroachdb/pebble/v2/sstable"
 	"github.com/cockroachdb/pebble/v2/vfs"
@@ -44,7 +43,7 @@ type rowFileEntry struct { // what a key 'y' says about its row file
 	digest       uint64
 }
 
-func rowFileEntries(r pebble.Reader) (entries []rowFileEntry, err error) {
+func rowFileEntries(r iterable) (entries []rowFileEntry, err error) {
 	for p, err := range scanRange(r, []byte{tableRowFile}, []byte{tableGeneration}) { // all keys 'y'
 		if err != nil {
 			return nil, err
@@ -66,7 +65,7 @@ func rowFileEntries(r pebble.Reader) (entries []rowFileEntry, err error) {
 
 // rows yields the rows of a row file that have not been deleted. With byKey they come in the order of
 // their keys. Otherwise they come in that of the file, which is faster.
-func (p *Pebble) rows(r pebble.Reader, m rowFileEntry, byKey bool) iter.Seq2[Pair, error] {
+func (p *Pebble) rows(r iterable, m rowFileEntry, byKey bool) iter.Seq2[Pair, error] {
 	return sequence(func(yield func(Pair) bool) error {
 		f, err := rowfile.Open(p.fs, p.rowsPath(m.number))
 		if err != nil {

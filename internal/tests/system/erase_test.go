@@ -2,6 +2,7 @@ package system
 
 import (
 	"encoding/json"
+	"fmt"
 	"net/http"
 	"strings"
 	"testing"
@@ -21,7 +22,7 @@ func TestARetryOfAnErasedResponseDoesNotRun(t *testing.T) {
 	create := []string{"token", "create", "pay", "--role", "gateway", "--service", "pay"}
 	eventually.True(t, "both nodes to confirm the erasure", func() bool {
 		_, _, err := operate(t, nil, append(erase, "--addr", g.nodes[0].HTTP)...)
-		if err != nil && !strings.Contains(err.Error(), "until it has caught up: repeat the call") {
+		if err != nil && !strings.Contains(err.Error(), "until it has caught up") {
 			t.Fatal(err)
 		}
 		return err == nil
@@ -57,27 +58,53 @@ func TestAGatewayWithTheTokenOfAnotherServiceIsNotReady(t *testing.T) {
 	}
 }
 
-func TestEraseSaysThatALaterBackupStillHasTheText(t *testing.T) {
+func TestNoLaterBackupHasErasedData(t *testing.T) {
 	t.Parallel()
-	c, text := startProcesses(t, 1), unlike(300)
-	var claim struct{ Fence json.Number }
-	if err := json.Unmarshal([]byte(c.must("key", "claim", "order-1")), &claim); err != nil {
-		t.Fatal(err)
+	c := startProcesses(t, 1)
+	field := func(name string, args ...string) string {
+		var fields map[string]json.RawMessage
+		if err := json.Unmarshal([]byte(c.must(args...)), &fields); err != nil {
+			t.Fatal(err)
+		}
+		return strings.Trim(string(fields[name]), `"`)
 	}
-	c.must("key", "complete", "order-1", "--fence", claim.Fence.String(), "--status", "200", "--body="+text)
-	c.must("backup", "-") // a backup writes the store's memory to its files
-	_, note, err := operate(t, nil, "key", "erase", "order-1", "--addr", c.nodes[0].HTTP)
-	if err != nil || !strings.Contains(note, "even after the erase, still contain them") {
-		t.Errorf("the erase says %q, %v", note, err)
+	// Each of these stores a text under a key, and returns the commands that erase it.
+	ways := map[string]func(key, text string) [][]string{
+		"response": func(key, text string) [][]string {
+			c.must("key", "complete", key, "--fence", field("fence", "key", "claim", key), "--status", "200", "--body="+text)
+			return [][]string{{"key", "erase", key}}
+		},
+		"resource": func(key, text string) [][]string {
+			return [][]string{{"resource", "delete", "--erase", field("id", "resource", "create", key, "--data", `"`+text+`"`)}}
+		},
+		"deleted-resource": func(key, text string) [][]string {
+			return [][]string{{"resource", "delete", field("id", "resource", "create", key, "--data", `"`+text+`"`)}, {"backup", "-"}, {"key", "erase", key}}
+		},
 	}
-	restored := newProcesses(t, 1)
-	file := writeFile(t, c.must("backup", "-"))
-	if _, _, err := operate(t, nil, "restore", file, "--data-dir", restored.nodes[0].Dir); err != nil {
-		t.Fatal(err)
+	has := func(backup, text string) bool { // compression may split the text
+		return strings.Contains(backup, text[:20]) || strings.Contains(backup, text[140:160]) || strings.Contains(backup, text[280:])
 	}
-	restored.start(0)
-	restored.awaitReady()
-	if record := restored.must("key", "get", "order-1"); !strings.Contains(record, "body_dropped") || strings.Contains(record, text) {
-		t.Errorf("a restored cluster serves %s", record)
+	for name, store := range ways {
+		for _, crash := range []bool{false, true} {
+			text := unlike(300)
+			erase := store(fmt.Sprint(name, crash), text)
+			if !has(c.must("backup", "-"), text) { // a backup also writes the store's memory to its files
+				t.Fatalf("%s: the text is not found in a backup", name)
+			}
+			for _, command := range erase {
+				c.must(command...)
+			}
+			if crash {
+				c.kill(0)
+				if backup, _, err := operate(t, nil, "backup", "--data-dir", c.nodes[0].Dir, "-"); err != nil || has(backup, text) {
+					t.Errorf("%s: the backup of the stopped node has the text, or fails: %v", name, err)
+				}
+				c.start(0)
+				c.awaitReady()
+			}
+			if has(c.must("backup", "-"), text) {
+				t.Errorf("%s: the backup has the text (after a crash: %v)", name, crash)
+			}
+		}
 	}
 }

@@ -199,7 +199,7 @@ func (o *openStore) Loaded() <-chan struct{} { return o.loaded }
 // Loading implements state.Store.
 func (o *openStore) Loading() (read, all int) { return 0, 0 }
 
-// Hurry implements state.Store. It and the next six methods concern Pebble's files, which the
+// Hurry implements state.Store. It and the next seven methods concern Pebble's files, which the
 // simulation does not have.
 func (o *openStore) Hurry() {}
 
@@ -217,6 +217,9 @@ func (o *openStore) Scrub(func(int) error, func(error)) error { return nil }
 
 // Reclaim implements state.Store.
 func (o *openStore) Reclaim(context.Context, int64, float64) error { return nil }
+
+// Purge implements state.Store.
+func (o *openStore) Purge(context.Context) error { return nil }
 
 // Halted implements state.Store.
 func (o *openStore) Halted() bool { return false }
