@@ -325,21 +325,19 @@ func TestANamespaceHasItsOwnKeys(t *testing.T) {
 	})
 }
 
-func TestCallersWhoShareANamespaceNeedRandomKeys(t *testing.T) {
+func TestAuthorizationNamespaceRefusesGuests(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		const basic, random = "Authorization: Basic dHJhZGU6b3Blbg==", "6f1c2a9e-77b0-4c3d-9a55-0d2b1e7c8f34"
-		s := serve(t, created, func(cfg *client.MiddlewareConfig) { cfg.Namespace = client.AuthorizationNamespace })
-		s.post("order-1", "a").refused(400, client.ErrNamespaceRequired)
-		s.post("order-1", "a", basic, "Cookie: session=ann").refused(400, client.ErrNamespaceRequired)
-		s.ran(0)
-		s.post(random, "a").is(201, "order a", false)
-		s.post(random, "a", basic, "Cookie: session=ann").is(201, "order a", false)
-		s.post("order-1", "a", basic).is(201, "order a", false)
-		s.post("order-1", "a", "Authorization: Bearer t", "Cookie: theme=dark").is(201, "order a", false)
-
-		s = serve(t, created, func(cfg *client.MiddlewareConfig) { cfg.Namespace = withShortKeys })
-		s.post("order-1", "a").is(201, "order a", false)
-		s.post(random, "a").is(201, "order a", true)
+		strict := serve(t, created, func(cfg *client.MiddlewareConfig) { cfg.Namespace = client.AuthorizationNamespace })
+		lenient := serve(t, created, func(cfg *client.MiddlewareConfig) { cfg.Namespace = withGuests })
+		for _, key := range []string{"order-1", random} {
+			strict.post(key, "a").refused(400, client.ErrNamespaceRequired)
+			strict.post(key, "a", "X-Api-Key: ann").refused(400, client.ErrNamespaceRequired)
+			strict.post(key, "a", basic, "Cookie: theme=dark").is(201, "order a", false)
+			lenient.post(key, "a", basic).is(201, "order a", true)
+			lenient.post(key, "a").is(201, "order a", false)
+		}
+		strict.ran(2)
 	})
 }
 

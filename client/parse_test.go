@@ -279,7 +279,7 @@ func TestAuthorizationNamespace(t *testing.T) {
 			t.Errorf("%s is in %q", name, got)
 		}
 	}
-	if of() != "default" {
+	if of() != "refused" {
 		t.Errorf("nobody is in %q", of())
 	}
 }

@@ -35,7 +35,7 @@ func serve(t *testing.T, h http.HandlerFunc, change ...func(*client.MiddlewareCo
 
 func serveOn(t *testing.T, c *client.Client, h http.HandlerFunc, change ...func(*client.MiddlewareConfig)) *service {
 	t.Helper()
-	cfg := client.MiddlewareConfig{Namespace: withShortKeys, Log: slog.New(slog.NewTextHandler(t.Output(), nil))}
+	cfg := client.MiddlewareConfig{Namespace: withGuests, Log: slog.New(slog.NewTextHandler(t.Output(), nil))}
 	for _, f := range change {
 		f(&cfg)
 	}
@@ -48,8 +48,13 @@ func serveOn(t *testing.T, c *client.Client, h http.HandlerFunc, change ...func(
 	return s
 }
 
-// withShortKeys is AuthorizationNamespace, but lets guests use keys that are not random.
-func withShortKeys(r *http.Request) (string, error) { return client.AuthorizationNamespace(r) }
+// withGuests is AuthorizationNamespace, but lets guests share their keys.
+func withGuests(r *http.Request) (string, error) {
+	if r.Header.Get("Authorization") == "" && r.Header.Get("Cookie") == "" {
+		return "default", nil
+	}
+	return client.AuthorizationNamespace(r)
+}
 
 func oneUser(*http.Request) (string, error) { return "user 7", nil }
 

@@ -33,6 +33,6 @@ func main() {
 		w.WriteHeader(http.StatusCreated)
 		fmt.Fprintf(w, "run %d of process %d", runs.Add(1), os.Getpid())
 	})
-	withShortKeys := func(r *http.Request) (string, error) { return client.AuthorizationNamespace(r) } // also for guests
-	log.Fatal(http.Serve(l, client.Middleware(c, client.MiddlewareConfig{Namespace: withShortKeys})(handler)))
+	oneCaller := func(*http.Request) (string, error) { return "default", nil }
+	log.Fatal(http.Serve(l, client.Middleware(c, client.MiddlewareConfig{Namespace: oneCaller})(handler)))
 }
