@@ -71,6 +71,7 @@ services:
       ONCED_LISTEN: ":9001"
       ONCED_INSECURE: "true"
       ONCED_SERVICE: payments # scopes the idempotency keys
+      ONCED_NAMESPACE: ${ONCED_NAMESPACE:-authorization} # the key scope: see docs/gateway/key-scope.md
       ONCED_UPSTREAM: ${ONCED_UPSTREAM:-http://host.docker.internal:9900}
     extra_hosts: ["host.docker.internal:host-gateway"]
     ports: ["127.0.0.1:9001:9001"]

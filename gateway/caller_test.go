@@ -184,7 +184,7 @@ func TestErrorsAboutCallers(t *testing.T) {
 		"caller-id: it has no effect":                          {CallerID: []string{"id"}},
 		`caller-id: "a b" is not a valid header`:               {CallerURL: "/me", CallerID: []string{"header:a b"}},
 		"caller-headers Host: this header is not a credential": {CallerURL: "/me", CallerHeaders: []string{"host"}},
-		"a key looks unused under a new token":                 {RenewedToken: "run", Cancel: new(true)},
+		"a key looks unused under a new token":                 {Namespace: "authorization", RenewedToken: "run", Cancel: new(true)},
 		"use refuse or run":                                    {RenewedToken: "replay"},
 		"settle-repeat: it has no effect":                      {SettleRepeat: []string{"Host"}},
 		"Cookie: it would be stored in plain text":             {Settle: "/outcome", SettleRepeat: []string{"cookie"}},

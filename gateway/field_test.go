@@ -9,7 +9,6 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"github.com/onced/onced/fsm"
-	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/internal/tests/eventually"
 	"github.com/onced/onced/internal/tests/virtual"
@@ -65,7 +64,6 @@ func TestAKeyIsTakenFromAFormOrAnArray(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) {
 			c.Default.KeyField = "events.0.id"
-			c.Routes = []Route{{Path: "/must", Key: config.KeyRequired}}
 		})
 		for key, c := range map[string]call{
 			"e1":  post("/x", "", `{"events":[{"id":"e1"}]}`),
@@ -76,13 +74,13 @@ func TestAKeyIsTakenFromAFormOrAnArray(t *testing.T) {
 		}
 		// Where keys are optional, these forms pass unchanged.
 		const twice = "events[0][id]=a&events[0][id]=b"
-		for _, body := range []string{"", "n=1", "events[0][id]=", twice, "events[0][id]=k&file=" + strings.Repeat("x", 2<<20)} {
+		for _, body := range []string{"", "n=1", "events[0][id]=k&file=" + strings.Repeat("x", 2<<20)} {
 			g.send(0, post("/x", "", body, "Content-Type", identity.FormMedia)).wants(200).wantsHeader("Idempotency-Key")
 			if hits := g.upstream.seen(); hits[len(hits)-1].body != body {
 				t.Errorf("of %.40q the upstream saw %.40q", body, hits[len(hits)-1].body)
 			}
 		}
-		g.send(0, post("/must", "", twice, "Content-Type", identity.FormMedia)).wantsProblem(400, "key-invalid")
+		g.send(0, post("/x", "", twice, "Content-Type", identity.FormMedia)).wantsProblem(400, "key-invalid")
 	})
 }
 
@@ -134,7 +132,7 @@ func TestRequestsThatLackAProtectionAreCountedAndLogged(t *testing.T) {
 				}
 			}
 		}
-		if want := map[string]float64{"no-key /plans": 3, "no-subject default": 1, "near-miss /shared": 1, "other-host /tenants": 1}; err != nil || !maps.Equal(counts, want) {
+		if want := map[string]float64{"no-key /plans": 3, "near-miss /shared": 1, "other-host /tenants": 1}; err != nil || !maps.Equal(counts, want) {
 			t.Errorf("the counts are %v (%v), want %v", counts, err, want)
 		}
 		if text := log.String(); strings.Count(text, "Set key: required") != 1 || !strings.Contains(text, "path=/Shared/") || strings.Count(text, "check the field names") != 1 {

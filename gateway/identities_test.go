@@ -54,7 +54,6 @@ type claimed struct {
 	Route, Key, Namespace, FormerNamespace   string   `json:",omitempty"`
 	Fingerprint, FormerFingerprint, Purchase string   `json:",omitempty"`
 	Subject                                  string   `json:",omitempty"`
-	Expired                                  bool     `json:",omitempty"`
 	OtherSubjects                            []string `json:",omitempty"`
 }
 
@@ -71,9 +70,6 @@ func (n *notebook) Meta() *fsm.Meta { return &fsm.Meta{FeatureLevel: fsm.Feature
 func (n *notebook) Now() int64 { return 0 }
 
 func (n *notebook) Propose(context.Context, *fsm.Command) (*fsm.Outcome, error) {
-	if n.row.Claim.Key == "" {
-		return &fsm.Outcome{Code: fsm.Code_NOT_FOUND}, nil // no guest has used the key
-	}
 	return &fsm.Outcome{Code: fsm.Code_OK, Record: &fsm.Record{Fingerprint: n.stored}}, nil
 }
 
@@ -85,7 +81,7 @@ func (n *notebook) Begin(_ context.Context, c *fsm.Command, _ time.Duration) (*f
 		*first = claimed{
 			Route: c.Origin.GetRoute(), Key: c.Key, Namespace: c.Namespace, FormerNamespace: c.FormerNamespace,
 			Fingerprint: text(c.Fingerprint), FormerFingerprint: text(c.FormerFingerprint), Purchase: text(c.Same.GetPurchase()),
-			Subject: text(c.Subject.GetId()), Expired: c.Subject.GetExpired(),
+			Subject: text(c.Subject.GetId()),
 		}
 		for _, id := range c.OtherSubjects {
 			first.OtherSubjects = append(first.OtherSubjects, text(id))

@@ -65,7 +65,7 @@ func newMetrics(to prometheus.Registerer) *metrics {
 		requests:    counter("onced_gateway_requests_total", "Client requests, by outcome, such as first (an original request), replayed, passed (forwarded unprotected) or unknown.", "outcome"),
 		checks:      counter("onced_gateway_questions_total", "Outcome checks, by result: done, none, pending, unanswered, or ignored if the response was invalid.", "answer"),
 		callers:     counter("onced_gateway_caller_questions_total", "Identity requests to caller-url, by result: named (identified), refused or failed.", "answer"),
-		unprotected: counter("onced_gateway_unprotected_total", "Requests that lack a protection, by reason: no-subject, short-key, other-host, no-key, duplicate, near-miss, changed-event, no-ledger or default-route. The first time that a reason occurs on a route, the gateway logs what it means and what to do.", "reason"),
+		unprotected: counter("onced_gateway_unprotected_total", "Requests that lack a protection, by reason: other-host, no-key, duplicate, near-miss, changed-event, no-ledger or default-route. The first time that a reason occurs on a route, the gateway logs what it means and what to do.", "reason"),
 		upstream:    latency("onced_gateway_upstream_seconds", "Upstream latency of requests with an idempotency key, by route."),
 		added:       latency("onced_gateway_added_seconds", "Latency that the gateway adds to an original request, excluding the upstream, by route."),
 		problems: auto.NewGaugeVec(prometheus.GaugeOpts{

@@ -39,7 +39,7 @@ func startPaymentsAt(t *testing.T, kind shopKind, path string, routes ...Setting
 	for _, s := range routes {
 		p.registry = prometheus.NewRegistry()
 		g, err := New(Config{
-			Cluster: p.nodes[0], Upstreams: []*url.URL{p.shop.url}, Routes: []Route{{Path: path, Settings: s}},
+			Cluster: p.nodes[0], Upstreams: []*url.URL{p.shop.url}, Routes: []Route{{Path: path, Settings: s}}, Default: Settings{Namespace: config.AuthorizationNamespace},
 			Log: slog.New(slog.NewTextHandler(p.log, nil)), Metrics: p.registry, Dial: virtual.DialContext,
 		})
 		if err != nil {
@@ -96,12 +96,8 @@ func TestAPaymentRunsOnceWhoeverSendsIt(t *testing.T) {
 		p.send(2, buying("/charges", "b", shopToken("JWT", "ann", 1)...)).wants(201).replay()
 		p.send(2, buying("/charges", "b", shopToken("JWT", "ann", 2)...)).wantsProblem(409, "credential-changed")
 
-		for _, user := range []string{"ann", "bob"} { // short keys are equal by chance
-			p.send(2, buying("/charges", "c", shopToken("opaque", user, 1)...).withKey("order-7")).wants(201).first()
-		}
-		if n := strings.Count(p.log.String(), "UUIDs are safer"); n != 1 {
-			t.Errorf("the log warns %d times of short keys: %s", n, p.log)
-		}
+		p.send(2, buying("/charges", "c", ann1...).withKey("order-7")).wants(201).first()
+		p.send(2, buying("/charges", "c", ann2...).withKey("order-7")).wantsProblem(409, "credential-changed")
 	})
 }
 

@@ -406,7 +406,7 @@ func (r *trial) judge(o *order) {
 // warned reports whether the check has warned, or a metric about something that happened to o.
 func (r *trial) warned(o *order) bool {
 	return len(r.configs[0].warnings)+len(r.configs[1].warnings) > 0 ||
-		o.logins > 0 && r.counted("no-subject") || o.path != "/charges" && o.path != "/payouts" && r.counted("near-miss")
+		o.path != "/charges" && o.path != "/payouts" && r.counted("near-miss")
 }
 
 func (r *trial) counted(reason string) bool {

@@ -190,6 +190,7 @@ func (s *scenario) draw(to *Settings, name string) {
 
 // check reports whether a gateway starts with c, and whether c fits the service at all.
 func (s *scenario) check(c *drawnConfig) bool {
+	c.defaults.Namespace = config.AuthorizationNamespace
 	defaults := c.defaults.WithDefaults(Defaults.Default)
 	c.warnings = slices.Concat(defaults.Validate(), defaults.ValidateShared([]Route{c.route}), c.route.Validate(defaults))
 	if slices.ContainsFunc(c.warnings, func(m *configcheck.Error) bool { return !m.Tolerated }) {
@@ -219,8 +220,8 @@ var exceptions = []struct {
 	sentence string
 	applies  func(*scenario, *order, harm) bool
 }{
-	{"Even on a payment route, a retry in another scope can run again if its key has fewer than 20 characters.", func(s *scenario, o *order, h harm) bool {
-		return h != notBooked && len(o.firstKey) < 20 && o.firstRoute().IsPayment() && (o.changedScope() || o.renewedInTokenScope()) && !s.followsKey(o)
+	{"Even on a payment route, a retry across a change of the scope can run again if its key has fewer than 20 characters.", func(s *scenario, o *order, h harm) bool {
+		return h != notBooked && len(o.firstKey) < 20 && o.firstRoute().IsPayment() && o.changedScope() && !s.followsKey(o)
 	}},
 	{"With `renewed-token: run`, a retry in another scope can run again.", func(s *scenario, o *order, h harm) bool {
 		return h != notBooked && o.met(func(rt *route) bool { return rt.RenewedToken == "run" }) && (o.changedScope() || o.renewedInTokenScope())

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/released"
 	"github.com/onced/onced/internal/tests/virtual"
@@ -18,10 +17,13 @@ import (
 
 // finds reports whether a request that causes these commands finds each record that the release found for it.
 // It may check more subjects, store another of them, and other fingerprints for a webhook's event.
-// A plain key may be refused instead, as it then does not run again either.
+// A request without Authorization may be refused instead, as it then does not run again either.
 func (got identityRow) finds(was identityRow) bool {
-	if strings.Contains(got.response, "use a random key") {
-		return identity.Key{Stored: was.Claim.Key, Sent: was.Claim.Key}.IsPlain()
+	if strings.Contains(got.response, "send the header Authorization") {
+		return was.Header.Get("Authorization") == ""
+	}
+	if was.Claim.Status == http.StatusBadRequest && was.hasBasicPasswordAndCookie() && got.Claim.Key != "" {
+		return true // the release took no short key from such a request, so it stored none
 	}
 	if was.isWebhook && was.Claim.Status == http.StatusBadRequest && got.Claim.Key == protocol.HashedKey("order 7") {
 		return true // the release refused this id
@@ -36,19 +38,20 @@ func (got identityRow) finds(was identityRow) bool {
 			got.Claim.Fingerprint = old
 		}
 	}
-	if got.Claim.Subject == was.Claim.Subject && got.Claim.Expired != was.Claim.Expired {
-		return false
-	}
 	checked := append([]string{got.Claim.Subject, ""}, got.Claim.OtherSubjects...)
 	for _, id := range append([]string{was.Claim.Subject}, was.Claim.OtherSubjects...) {
 		forgotten = forgotten || !slices.Contains(checked, id)
 	}
-	got.Claim.Subject, got.Claim.Expired, got.Claim.OtherSubjects = was.Claim.Subject, was.Claim.Expired, was.Claim.OtherSubjects
+	got.Claim.Subject, got.Claim.OtherSubjects = was.Claim.Subject, was.Claim.OtherSubjects
 	return !forgotten && reflect.DeepEqual(got.Claim, was.Claim)
 }
 
+func (row identityRow) hasBasicPasswordAndCookie() bool {
+	return strings.HasPrefix(row.Header.Get("Authorization"), "Basic ") && row.Header.Get("Cookie") != ""
+}
+
 // identityTables has the number of rows that each release's table has.
-var identityTables = map[string]int{"0.5.0": 4800, "0.18.0": 2400}
+var identityTables = map[string]int{"0.5.0": 4800, "0.18.0": 2400, "0.19.0": 2400}
 
 func TestRequestsKeepTheIdentityThatAReleaseGaveThem(t *testing.T) {
 	t.Parallel()

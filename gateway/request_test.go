@@ -36,7 +36,7 @@ func TestTheNamespaceIsTheCallers(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) {
-			withDefaultScope(c)
+			c.Default.Namespace, c.Default.RenewedToken = "authorization", "run"
 			c.Routes = []Route{
 				{Path: "/tenant", Namespace: "header:X-Tenant"},
 				{Path: "/cookie", Namespace: "cookie:session"},

@@ -22,6 +22,7 @@ import (
 
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/gateway/config"
 	"github.com/onced/onced/gateway/identity"
 	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/eventually"
@@ -75,10 +76,9 @@ func startTCPRig(t testing.TB, tune func(*Config)) *rig {
 	return g
 }
 
-// withDefaultScope gives a rig the scope that a gateway has by default.
-func withDefaultScope(c *Config) { c.Default.Namespace = defaults.Namespace }
+func byAuthorization(c *Config) { c.Default.Namespace = config.AuthorizationNamespace }
 
-// newRig returns a rig whose servers are not started yet. Unless tune chooses a scope, it takes short keys without a credential.
+// newRig returns a rig whose servers are not started yet. Unless tune chooses a scope, it takes keys without a credential.
 func newRig(t testing.TB, n int, tune func(*Config)) *rig {
 	t.Helper()
 	g := &rig{t: t, upstream: startUpstream(t), client: newClient(t), nodes: inprocess.Start(t, inprocess.Configs(t, n))}
@@ -88,8 +88,11 @@ func newRig(t testing.TB, n int, tune func(*Config)) *rig {
 		if tune != nil {
 			tune(&cfg)
 		}
-		if cfg.Default.Namespace == "" && cfg.Default.CallerURL == "" && !slices.ContainsFunc(cfg.Routes, func(r Route) bool { return r.CallerURL != "" }) {
+		if cfg.Default.Namespace == "" && cfg.Default.CallerURL == "" {
 			cfg.Default.Namespace = "optional-authorization"
+			if slices.ContainsFunc(cfg.Routes, func(r Route) bool { return r.CallerURL != "" }) {
+				byAuthorization(&cfg)
+			}
 		}
 		gateway, err := New(cfg)
 		if err != nil {

@@ -43,7 +43,7 @@ func spellings(t *testing.T) (all []spelling) {
 func TestTheSameRequestIsRecognisedHoweverItIsSpelt(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
-		g := startRig(t, 1, nil)
+		g := startRig(t, 1, func(c *Config) { c.Default.RenewedToken = "run" })
 		for i, s := range spellings(t) {
 			inCase(t, s.Name, func() {
 				request := func(headers map[string]string, body string) call {
@@ -88,7 +88,7 @@ func TestACallerIsAllThatTheSourcesSay(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		g := startRig(t, 1, func(c *Config) {
-			c.Default.Namespace = "optional-header:Stripe-Account, authorization"
+			c.Default.Namespace, c.Default.RenewedToken = "optional-header:Stripe-Account, optional-authorization", "run"
 			c.Routes = []Route{
 				{Path: "/token", Namespace: "authorization"},
 				{Path: "/either", Namespace: "optional-authorization,optional-cookie:session"},
@@ -96,7 +96,6 @@ func TestACallerIsAllThatTheSourcesSay(t *testing.T) {
 				{Path: "/both", Namespace: "header:X-Tenant,host"},
 			}
 		})
-		g.send(0, post("/x", "k", "x")).wantsProblem(400, "namespace-required")
 		seen := map[string]string{}
 		for _, headers := range [][]string{
 			{"Authorization", "Bearer T"}, {"Stripe-Account", "a"}, {"Authorization", "Bearer T", "Stripe-Account", "a"},
@@ -111,7 +110,6 @@ func TestACallerIsAllThatTheSourcesSay(t *testing.T) {
 		}
 		g.send(0, post("/x", "k", "x", "Authorization", "bearer T", "Stripe-Account", "a")).wants(200).replay()
 		g.send(0, post("/x", "k", "x", "Authorization", "Bearer T", "Stripe-Account", "a", "Stripe-Account", "b")).wantsProblem(400, "namespace-required")
-		g.send(0, post("/x", "k", "x", "Cookie", "session=1", "Stripe-Account", "a")).wantsProblem(400, "namespace-required")
 
 		// Without the account, only the token decides about the namespace.
 		if rec := g.recordIn("authorization:"+hashOf("Bearer T"), "k"); rec.GetState() != fsm.State_COMPLETED {

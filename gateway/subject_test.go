@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
 
@@ -83,7 +82,6 @@ func TestWhichSecondTokenIsRefused(t *testing.T) {
 			}
 		})
 		const expired = `{"iss":"https://id.example","sub":"ann","exp":1.5e9}`
-		justExpired := fmt.Sprintf(`{"iss":"https://id.example","sub":"ann","exp":%d}`, time.Now().Unix()-30)
 		for i, c := range []struct {
 			name, path, first, second string
 			tenant, body              string // of the second request, if they differ
@@ -96,18 +94,17 @@ func TestWhichSecondTokenIsRefused(t *testing.T) {
 			{name: "after a 201 for an expired token", path: "/status/201", first: jwt(1, expired), second: jwt(2, ann), want: 409},
 			{name: "the same tenant", path: "/tenants", first: jwt(1, ann), second: jwt(2, ann), want: 409},
 			{name: "an agent", path: "/agents", first: jwt(1, ann), second: jwt(2, ann), want: 503},
-			{name: "after a 200 for an expired token", path: "/charges", first: jwt(1, expired), second: jwt(2, ann), want: 200},
-			{name: "after a 200 for a token that has just expired", path: "/charges", first: jwt(1, justExpired), second: jwt(2, ann), want: 409},
-			{name: "after GraphQL's 200 for such a token", path: "/api/graphql", first: jwt(1, justExpired), second: jwt(2, ann), want: 200},
-			{name: "after a 401 for such a token", path: "/status/401", first: jwt(1, justExpired), second: jwt(2, ann), want: 401},
+			{name: "after a 200 for an expired token", path: "/charges", first: jwt(1, expired), second: jwt(2, ann), want: 409},
+			{name: "after GraphQL's 200 for such a token", path: "/api/graphql", first: jwt(1, expired), second: jwt(2, ann), want: 409},
+			{name: "after a 401 for such a token", path: "/status/401", first: jwt(1, expired), second: jwt(2, ann), want: 401},
 			{name: "after a 401", path: "/status/401", first: jwt(1, ann), second: jwt(2, ann), want: 401},
 			{name: "after a 402", path: "/status/402", first: jwt(1, ann), second: jwt(2, ann), want: 402},
 			{name: "another body", path: "/charges", first: jwt(1, ann), second: jwt(2, ann), body: "y", want: 200},
 			{name: "another subject", path: "/charges", first: jwt(1, ann), second: jwt(2, `{"iss":"https://id.example","sub":"bob"}`), want: 200},
 			{name: "another issuer", path: "/charges", first: jwt(1, ann), second: jwt(2, `{"sub":"ann"}`), want: 200},
 			{name: "another tenant", path: "/tenants", first: jwt(1, ann), second: jwt(2, ann), tenant: "two", want: 200},
-			{name: "no subject", path: "/charges", first: jwt(1, `{}`), second: jwt(2, `{}`), want: 200},
-			{name: "no JWTs", path: "/charges", first: "Bearer a.b.c", second: "Bearer a.b.d", want: 200},
+			{name: "no subject", path: "/charges", first: jwt(1, `{}`), second: jwt(2, `{}`), want: 409},
+			{name: "no JWTs", path: "/charges", first: "Bearer a.b.c", second: "Bearer a.b.d", want: 409},
 			{name: "renewed-token: run", path: "/organisations", first: jwt(1, ann), second: jwt(2, ann), want: 200},
 		} {
 			key := fmt.Sprint("k", i)
@@ -154,44 +151,26 @@ func (g *rig) awaitNewestLevel() {
 	})
 }
 
-func TestARandomKeyRunsOnceWithAnyToken(t *testing.T) {
+func TestKnownCallersMayShareAPaymentsKey(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
+		service := startAccounts(t)
 		g := startRig(t, 1, func(c *Config) {
-			withDefaultScope(c)
-			c.Routes = []Route{
-				{Path: "/session", Namespace: "cookie:session"},
-				{Path: "/account", Namespace: "authorization,optional-header:X-Account"},
-				{Path: "/run", RenewedToken: "run"},
-			}
+			service.asking(c)
+			c.Routes = []Route{{Path: "/charges", Preset: "payment"}, {Path: "/by-token", Preset: "payment", Namespace: "authorization,caller"}}
 		})
-		one, two := []string{"Authorization", "Bearer one"}, []string{"Authorization", "Bearer two"}
-		account := func(name string, token []string) []string { return append([]string{"X-Account", name}, token...) }
-		for _, c := range []struct {
-			name, path, key string
-			first, second   []string
-			runsAgain       bool
-		}{
-			{"a renewed token", "/x", "1-" + uuid, one, two, false},
-			{"a Nano ID", "/x", "V1StGXR8_Z5jdHi6B-myT", one, two, false},
-			{"a new kind of token", "/x", "2-" + uuid, one, []string{"Authorization", jwt(1, ann)}, false},
-			{"a renewed session", "/session", "3-" + uuid, []string{"Cookie", "session=1"}, []string{"Cookie", "session=2"}, false},
-			{"one account", "/account", "4-" + uuid, account("a", one), account("a", two), false},
-			{"two accounts", "/account", "5-" + uuid, account("a", one), account("b", one), true},
-			{"a platform and its account", "/account", "6-" + uuid, one, account("a", one), true},
-			{"two customers with a readable key", "/x", "subscribe-pro-2026-12-28", one, two, true},
-			{"renewed-token: run", "/run", "7-" + uuid, one, two, true},
-		} {
-			inCase(t, c.name, func() {
-				g.send(0, post(c.path, c.key, "x", c.first...)).wants(200).first()
-				if second := g.send(0, post(c.path, c.key, "x", c.second...)); c.runsAgain {
-					second.wants(200).first()
-				} else {
-					second.wantsProblem(409, "credential-changed")
-				}
-			})
+		g.awaitNewestLevel()
+		pay := func(path, key, token string) *reply {
+			return g.send(0, post(path, key, "x", "Authorization", "Bearer "+token))
 		}
-		g.send(0, post("/status/401", uuid, "x", one...)).wants(401)
-		g.send(0, post("/status/401", uuid, "x", two...)).wants(401).first()
+		for _, key := range anyKeys {
+			for _, customer := range []string{"ann", "bob", "eve"} {
+				pay("/charges", key, customer+".1").wants(201).first()
+				pay("/charges", key, customer+".2").wants(201).replay()
+			}
+		}
+		// Here a renewed token changes the scope, so Bob's record would not stop his retry.
+		pay("/by-token", uuid, "ann.1").wants(201).first()
+		pay("/by-token", uuid, "bob.1").wantsProblem(409, "credential-changed")
 	})
 }

@@ -75,7 +75,7 @@ func TestANamespaceHasAsManyRequestsInFlightAsItMay(t *testing.T) {
 		go func() { held <- g.send(0, post("/held", "a", "x", "Authorization", "Bearer a")) }()
 		g.upstream.awaitHeld()
 		g.send(0, post("/x", "b", "x", "Authorization", "Bearer a")).wantsHeader("Retry-After", "1").wantsProblem(429, "overloaded")
-		g.send(0, post("/x", "b", "x", "Authorization", "Bearer b")).wants(200)
+		g.send(0, post("/x", "c", "x", "Authorization", "Bearer b")).wants(200)
 		g.send(0, post("/x", "", "x", "Authorization", "Bearer a")).wants(200)
 		g.upstream.open()
 		(<-held).wants(200)

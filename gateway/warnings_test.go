@@ -3,6 +3,7 @@ package gateway
 import (
 	"fmt"
 	"log/slog"
+	"net/url"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -23,7 +24,7 @@ func TestCustomersWithOneKeyAreToldApartFromRetries(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		service := startAccounts(t)
 		g, log := startLogged(t, func(c *Config) {
-			service.asking(c)
+			c.Upstreams, c.Default.Namespace = []*url.URL{service.url}, "authorization"
 			c.Routes = []Route{{Path: "/charges", Settings: payment}, {Path: "/plans", Preset: config.PresetPayment, RenewedToken: "run"}}
 		})
 		subscribe := func(path string, customer int) *reply {
@@ -36,7 +37,7 @@ func TestCustomersWithOneKeyAreToldApartFromRetries(t *testing.T) {
 		}
 		eventually.True(t, "the problem", func() bool { return len(g.gateways[0].Problems()) == 1 })
 		for _, text := range []string{g.gateways[0].Problems()[0].Text, log.String()} {
-			if !strings.Contains(text, "random keys, or set renewed-token: run") || strings.Contains(text, "caller-url") {
+			if !strings.Contains(text, "set renewed-token: run") {
 				t.Errorf("the advice is %s", text)
 			}
 		}

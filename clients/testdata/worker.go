@@ -229,7 +229,7 @@ func request(s step) (any, error) {
 		behind := httptest.NewServer(service)
 		defer behind.Close()
 		upstream, _ := url.Parse(behind.URL)
-		g, err := gateway.New(gateway.Config{Cluster: cluster, Upstreams: []*url.URL{upstream}, Default: gateway.Settings{OnLapse: s.Options.OnLapse, Lease: duration(s.Options.Lease), Cancel: new(s.cancels())}, Log: quiet})
+		g, err := gateway.New(gateway.Config{Cluster: cluster, Upstreams: []*url.URL{upstream}, Default: gateway.Settings{Namespace: "authorization", OnLapse: s.Options.OnLapse, Lease: duration(s.Options.Lease), Cancel: new(s.cancels())}, Log: quiet})
 		must(err)
 		defer g.Close()
 		front = httptest.NewServer(g)

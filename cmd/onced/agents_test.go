@@ -330,7 +330,9 @@ func TestACP(t *testing.T) {
 		for _, path := range []string{"/checkout_sessions", "/checkout_sessions/session_1", "/checkout_sessions/session_1/complete", "/checkout_sessions/session_1/cancel"} {
 			agent.send(purchase{"POST", path, "endpoint", cart}).wants(201)
 		}
-		agent.with("Authorization", "Bearer api_key_2").send(create("endpoint", cart)).wants(201)
+		other := agent.with("Authorization", "Bearer api_key_2")
+		other.send(create("endpoint", cart)).wants(409) // it may be the first agent's retry with a renewed token
+		other.send(create("endpoint", `{"items":[]}`)).wants(201)
 		if n := s.placed(); n != 5 {
 			t.Errorf("%d requests reached the service, want 5", n)
 		}

@@ -16,7 +16,7 @@ func TestConfigReadsFilesOnlyOnRequest(t *testing.T) {
 		t.Fatal(err)
 	}
 	const (
-		gateway = "gateway --service pay --nodes 127.0.0.1:1 --upstream http://127.0.0.1:2"
+		gateway = "gateway --service pay --nodes 127.0.0.1:1 --upstream http://127.0.0.1:2 --namespace shared"
 		settle  = " --service pay --settle /outcome --settle-header X-Secret --settle-header-file "
 	)
 	for command, want := range map[string]string{ // a part of the error, if there is one
@@ -25,8 +25,8 @@ func TestConfigReadsFilesOnlyOnRequest(t *testing.T) {
 		"print --tls absent":        "absent",
 		"print" + settle + "absent": "", // this node runs no gateway
 
-		"print --tls onced.pem --http-cert text --http-key text":  "text",
-		"print --upstream http://127.0.0.1:2" + settle + "absent": "absent",
+		"print --tls onced.pem --http-cert text --http-key text":                     "text",
+		"print --upstream http://127.0.0.1:2 --namespace shared" + settle + "absent": "absent",
 
 		gateway + " --tls onced.pem":                      "",
 		gateway + " --token-file absent":                  "--token-file",

@@ -155,7 +155,8 @@ func setPod(t *testing.T, manifest, kind, pod string) {
 		Kind string
 		Spec struct {
 			Template struct {
-				Spec struct {
+				Metadata struct{ Annotations map[string]string }
+				Spec     struct {
 					Containers []struct {
 						Env []struct{ Name, Value string }
 					}
@@ -171,6 +172,9 @@ func setPod(t *testing.T, manifest, kind, pod string) {
 	for _, v := range object.Spec.Template.Spec.Containers[0].Env {
 		if v.Name == "ONCED_NODE_ID" {
 			v.Value = pod
+		}
+		if v.Name == "ONCED_CONFIG" {
+			v.Value = writeFile(t, object.Spec.Template.Metadata.Annotations["onced/config"])
 		}
 		t.Setenv(v.Name, strings.ReplaceAll(v.Value, "$(ONCED_NODE_ID)", pod))
 	}

@@ -29,7 +29,7 @@ func allMetrics(t *testing.T) *prometheus.Registry {
 			t.Fatal(err)
 		}
 	}
-	c, err := parseServe(t, "", "--data-dir", t.TempDir(), "--raft-addr", "127.0.0.1:0", "--upstream", "http://127.0.0.1:0")
+	c, err := parseServe(t, "", "--data-dir", t.TempDir(), "--raft-addr", "127.0.0.1:0", "--upstream", "http://127.0.0.1:0", "--namespace", "authorization")
 	must(err)
 	log, metrics := slog.New(slog.DiscardHandler), prometheus.NewRegistry()
 	metrics.MustRegister(buildInfo(), c.settingsInfo(), logging.DroppedLines)

@@ -93,7 +93,7 @@ func TestOnlyVariablesThatNewlyTakeEffectStopAnUpgrade(t *testing.T) {
 func TestANodeWarnsOfGatewaySettingsThatItDoesNotUse(t *testing.T) {
 	for _, c := range []struct{ variable, args, want string }{
 		{"", "--preset=payment", "--gateway-preset has no effect without --upstream"},
-		{"", "--upstream=http://h --lease=9s", "--lease applies only to the key API"},
+		{"", "--upstream=http://h --namespace=shared --lease=9s", "--lease applies only to the key API"},
 		{"ONCED_KEY=required", "", "ONCED_KEY is not a setting of onced serve"},
 		{"ONCED_LISTEN=127.0.0.1:27009", "", "ONCED_LISTEN is not a setting of onced serve"},
 		{"ONCED_NODES=n2:8001", "", "ONCED_NODES is not a setting of onced serve"},

@@ -22,7 +22,7 @@ func parseServe(t *testing.T, file string, args ...string) (serveCmd, error) {
 	args = append([]string{"serve"}, args...)
 	if file != "" {
 		path := filepath.Join(t.TempDir(), "onced.yaml")
-		if err := os.WriteFile(path, []byte(file), 0o600); err != nil {
+		if err := os.WriteFile(path, []byte(withScope(file)), 0o600); err != nil {
 			t.Fatal(err)
 		}
 		args = append(args, "--config", path)

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"encoding/json"
 	"fmt"
 	"log/slog"
@@ -85,7 +86,7 @@ func (c *sharedFlags) AfterApply() error {
 			c.origins[flag.Name] = fromPreset(c.Default.Preset)
 		}
 	}
-	if !c.has(c.find("gateway-namespace").Name) && c.Default.CallerURL != "" {
+	if c.Default.Namespace == "" && c.Default.CallerURL != "" {
 		c.Default.Namespace = config.CallerNamespace
 	}
 	return nil
@@ -170,7 +171,8 @@ func (c *sharedFlags) requestSettings() string {
 	if defaults.Lease == gateway.Defaults.Default.Lease {
 		defaults.Lease = formerLease
 	}
-	if !*defaults.Cancel { // likewise
+	defaults.Namespace = cmp.Or(defaults.Namespace, config.AuthorizationNamespace) // likewise
+	if !*defaults.Cancel {                                                         // likewise
 		defaults.Cancel = nil
 	}
 	// Turn empty lists into nil. They mean the same, but JSON would write [] for one and null for the other.

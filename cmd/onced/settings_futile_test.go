@@ -19,7 +19,7 @@ import (
 func checked(t *testing.T, file string) (string, error) {
 	t.Helper()
 	var out strings.Builder
-	err := run(t.Context(), []string{"config", "check", writeFile(t, file)}, nil, &out, io.Discard)
+	err := run(t.Context(), []string{"config", "check", writeFile(t, withScope(file))}, nil, &out, io.Discard)
 	return out.String(), err
 }
 

@@ -99,7 +99,8 @@ func (c *sharedFlags) notInForce() (all configcheck.Errors) {
 		}
 		for _, s := range routeFlags() {
 			name, at, written := r.nearestLine(s)
-			intended := name == "key" && r.written.Key == config.KeyOff // it means: protect only the routes with a preset
+			intended := name == "key" && r.written.Key == config.KeyOff                                        // it means: protect only the routes with a preset
+			intended = intended || name == "namespace" && r.written.Namespace == config.AuthorizationNamespace // for the routes with no scope of their own
 			if !written || intended || s.equal(&r.written, &r.inForce) {
 				continue
 			}

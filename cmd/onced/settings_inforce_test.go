@@ -92,7 +92,6 @@ func TestAWarningAboutALineEndsWithItsRemedy(t *testing.T) {
 		"wait: 5s\nroutes: [{path: /a, preset: payment[[|, wait: 30s]]}]":                                  "route /a: wait 5s does not apply, as the route has wait 30s (preset payment): set wait on the route, to 5s, or to 30s to change nothing",
 		"cancel: false\nroutes: [{path: /a, preset: payment, caller-url: /me[[|, cancel: false]]}]":        "the route has cancel true (preset payment)",
 		"caller-url: /me\ncaller-id: id\nroutes: [{path: /a, preset: acp[[|, namespace: 'caller,path']]}]": "caller-url /me does not apply, as the route has namespace",
-		"namespace: authorization\nroutes: [{path: /a, caller-url: /me[[|, namespace: caller]]}]":          "namespace caller (follows from caller-url /me)",
 		"key: off\nroutes: [{path: /a, preset: payment}, {path: /b[[|, key: off]]}]":                       "route /b: it inherits key off",
 		"routes: [{path: /a, on-lapse: retry, lease: [[5s|6s]]}]":                                          "lease 15s (follows from on-lapse retry): write another value, such as 6s",
 		"preset: webhook\nttl: [[24h|24h0m1s]]":                                                            "ttl 96h (follows from preset webhook): write another value, such as 24h0m1s",
@@ -100,7 +99,7 @@ func TestAWarningAboutALineEndsWithItsRemedy(t *testing.T) {
 		"routes: [{path: /a, ignore: [at], canonical: [[false|true]]}]":                                    "(follows from ignore [at]): write true",
 		"routes: [{path: /a, not-recorded: '4xx[[,408|]]'}]":                                               "write [4xx]",
 		"[[preset: payment|]]\nroutes: [{path: /a, on-lapse: retry}]":                                      "set it only on the routes that need it",
-		"[[key-header: X-Key|]]\nkey-field: id":                                                            "(follows from key-field id)",
+		"[[key-header: X-Key|]]\nkey: required\nkey-field: id":                                             "(follows from key-field id)",
 	} {
 		head, rest, _ := strings.Cut(ofAGateway+file, "[[")
 		change, tail, _ := strings.Cut(rest, "]]")
@@ -122,7 +121,8 @@ func TestAWarningAboutALineEndsWithItsRemedy(t *testing.T) {
 func TestAValueInOtherWordsGetsNoWarning(t *testing.T) {
 	for _, file := range []string{
 		"namespace: [query, path]\nnot-recorded: [4xx, 3xx]\nsettle: off\nroutes: [{path: /a, preset: webhook}]",
-		"key-field: id\nroutes: [{path: /a, key-header: X-Delivery}]",
+		"key: required\nkey-field: id\nroutes: [{path: /a, key-header: X-Delivery}]",
+		"namespace: authorization\nroutes: [{path: /a, caller-url: /me}, {path: /b, preset: webhook}]",
 		"not-recorded: [4xx]\nroutes: [{path: /a, recorded: [404]}]",
 		"preset: payment\nroutes: [{path: /a, key: off}]",
 	} {
@@ -134,7 +134,7 @@ func TestAValueInOtherWordsGetsNoWarning(t *testing.T) {
 
 func TestANodeWarnsOfFlagsAndVariablesThatARouteDoesNotGet(t *testing.T) {
 	t.Setenv("ONCED_GATEWAY_WAIT", "5s")
-	c, _ := parseServe(t, "routes: [{path: /a, preset: ucp}]", "--upstream=http://127.0.0.1:9900", "--ttl=72h")
+	c, _ := parseServe(t, "routes: [{path: /a, preset: ucp}]", "--upstream=http://127.0.0.1:9900", "--namespace=authorization", "--ttl=72h")
 	log := warnedAtStart(t, &c.sharedFlags, c.configErrors())
 	if !strings.Contains(log, "environment ONCED_GATEWAY_WAIT: route /a: wait 5s") || !strings.Contains(log, "flag: route /a: ttl 72h") {
 		t.Errorf("the log is %s", log)
@@ -154,7 +154,7 @@ routes:
 	}
 	parts := strings.Split(strings.Join(strings.Fields(out.String()), " "), "# In force on route ")
 	for i, lines := range [][]string{
-		{"namespace: authorization # default", "namespace: caller # follows from caller-url /me", "lease: 15s # follows from preset webhook"},
+		{"namespace: authorization # " + c.Config, "namespace: caller # follows from caller-url /me", "lease: 15s # follows from preset webhook"},
 		{"namespace = caller", "wait = 30s # preset payment", "caller-url = /me # " + c.Config + ", line 6"},
 		{"not-recorded = [3xx, 4xx] # preset webhook", "ttl = 96h # preset webhook"},
 		{"lease = 15s # follows from on-lapse retry", "timeout = 2m # " + c.Config + ", line 4"},

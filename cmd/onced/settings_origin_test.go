@@ -268,7 +268,7 @@ func TestAnErrorInAValueNamesWhereItCameFrom(t *testing.T) {
 		"in the default, a flag": {"gateway-addr: 127.0.0.1:27001\nupstream: http://h\nroutes:\n- path: /a", "--gateway-lease 1ms", "--gateway-lease 1ms: use 1s to 1h"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			path := writeFile(t, tc.file)
+			path := writeFile(t, withScope(tc.file))
 			want := strings.ReplaceAll(tc.want, "FILE", path)
 			for _, command := range []string{"serve", "config print"} {
 				args := strings.Fields(command + " --config " + path + " --data-dir " + t.TempDir() + " " + tc.args)
@@ -316,7 +316,7 @@ func TestAWrongValueOfEveryFlagIsReportedWithItsLine(t *testing.T) {
 			if wrongValues[name] == "" {
 				t.Fatal("there is no wrong value for this flag")
 			}
-			path := writeFile(t, "# first line\n"+name+": "+wrongValues[name]+"\n")
+			path := writeFile(t, withScope("# first line\n"+name+": "+wrongValues[name]+"\n"))
 			var stdout bytes.Buffer
 			if err := run(t.Context(), []string{"config", "check", path}, nil, &stdout, new(bytes.Buffer)); err == nil {
 				t.Errorf("nothing is wrong: %s", &stdout)

@@ -183,7 +183,7 @@ func TestCheckReportsEveryErrorOnALine(t *testing.T) {
 			t.Setenv("ONCED_NODE_ID", "n2") // has no effect on it
 			t.Setenv("ONCED_TTL", "1ms")
 			t.Setenv("ONCED_TLS", "onced.pem")
-			path := writeFile(t, tc.file)
+			path := writeFile(t, withScope(tc.file))
 			var stdout, stderr bytes.Buffer
 			err := run(t.Context(), []string{"config", "check", path}, nil, &stdout, &stderr)
 			want := tc.want

@@ -109,7 +109,7 @@ func TestATokenIsSentInPlainTextOnlyToLoopbackOrWithInsecure(t *testing.T) {
 	try("key get k --addr https://"+other, false, false)
 	try("backup --check - --addr "+other, false, false)
 
-	gateway := "config gateway --read-files --service shop --upstream " + node.URL + " --nodes " + other
+	gateway := "config gateway --read-files --service shop --namespace shared --upstream " + node.URL + " --nodes " + other
 	try(gateway, true, false)
 	try(gateway+" --insecure", false, false)
 }

@@ -1,5 +1,6 @@
 # A service with the gateway as its sidecar, for the cluster of onced.yaml. Set the service's image, and the path of its
-# probe. It must listen on 127.0.0.1:9900, and not run as root.
+# probe. It must listen on 127.0.0.1:9900, and not run as root. The key scope in the annotation onced/config is right only if
+# Authorization alone tells your callers apart: see docs/gateway/key-scope.md.
 #
 # If you move from gateways inside the nodes, keep their ONCED_SERVICE and ONCED_GATEWAY_KEY, and set ONCED_SERVICE to "@none" if they had
 # no name. With another service name, existing keys no longer match, so retries run again.
@@ -39,6 +40,8 @@ spec:
         app.kubernetes.io/component: gateway
         app.kubernetes.io/instance: onced
         app.kubernetes.io/name: onced
+      annotations:
+        onced/config: 'namespace: authorization'
     spec:
       terminationGracePeriodSeconds: 150 # the gateway's longest shutdown, plus 35 s for the service
       securityContext: {runAsNonRoot: true, fsGroup: 65532, fsGroupChangePolicy: OnRootMismatch, seccompProfile: {type: RuntimeDefault}}
@@ -76,6 +79,7 @@ spec:
             - {name: ONCED_UPSTREAM, value: "http://127.0.0.1:9900"}
             - {name: ONCED_METRICS_ADDR, value: ":9101"}
             - {name: ONCED_DRAIN_DELAY, value: 5s}
+            - {name: ONCED_CONFIG, value: /etc/onced-config/onced.yaml}
           ports: [{name: gateway, containerPort: 9001}, {name: metrics, containerPort: 9101}]
           readinessProbe: {httpGet: {path: /readyz, port: metrics}, periodSeconds: 2, failureThreshold: 2}
           livenessProbe: {httpGet: {path: /livez, port: metrics}, periodSeconds: 10, failureThreshold: 6}
@@ -87,5 +91,7 @@ spec:
               memory: 128Mi
           volumeMounts:
             - {name: onced, mountPath: /etc/onced, readOnly: true}
+            - {name: onced-config, mountPath: /etc/onced-config, readOnly: true}
       volumes:
         - {name: onced, secret: {secretName: "payments-onced", defaultMode: 0440}}
+        - {name: onced-config, downwardAPI: {items: [{path: onced.yaml, fieldRef: {fieldPath: "metadata.annotations['onced/config']"}}]}}

@@ -6,6 +6,9 @@ nodes: [10.0.0.1:8001, 10.0.0.2:8001, 10.0.0.3:8001]
 listen: 127.0.0.1:9001
 # The service name scopes the idempotency keys. If it changes, existing keys no longer match, so retries run again.
 service: payments
+# Who the callers are. This value is right only if Authorization alone tells them apart. For users with sessions or
+# renewed tokens, replace it with caller-url: /me. See docs/gateway/key-scope.md.
+namespace: authorization
 upstream: http://127.0.0.1:9900
 metrics-addr: 127.0.0.1:9101
 # On shutdown, report not ready for this long before refusing connections, so that the load balancer notices.

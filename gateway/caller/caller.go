@@ -105,10 +105,13 @@ func (r *Refusal) Error() string { return r.problem.Error() }
 
 func (r *Refusal) Unwrap() error { return r.problem }
 
+// forGuests is the advice for requests that caller-url can never identify.
+const forGuests = "If this route has guests, the operator can give it namespace: shared, or namespace: [optional-authorization, optional-cookie:NAME] if it has users too. A login needs key: off"
+
 var (
 	// callerUnknown is the error if the service neither names the caller nor rejects the credentials.
 	callerUnknown   = protocol.Unavailable.WithTitle("The caller could not be identified").With("the identity request to the service failed: nothing was claimed, send the same request again")
-	callerRejected  = protocol.Unauthenticated.With("the service does not accept these credentials: nothing was claimed. Renew them, and send the same request again, with the same key")
+	callerRejected  = protocol.Unauthenticated.With("the service does not accept these credentials: nothing was claimed. Renew them, and send the same request again, with the same key. " + forGuests)
 	callerForbidden = protocol.Forbidden.With("the service does not allow these credentials: nothing was claimed")
 )
 
@@ -148,7 +151,7 @@ func (c *Callers) find(x *Request) result {
 	}
 	list := strings.Join(names, " or ")
 	refusal := &Refusal{
-		problem: protocol.Unauthenticated.With("send your credentials in the header " + list + ": keys are scoped to their caller"),
+		problem: protocol.Unauthenticated.With("send your credentials in the header " + list + ": keys are scoped to their caller. " + forGuests),
 		Why:     "the request has no " + list + " for caller-url. Name the header with the credentials in caller-headers, and give guests a route with another namespace",
 	}
 	if x.own && x.Form { // the session cookie has expired, so ask where the login page is
@@ -234,7 +237,9 @@ func (c *Callers) sendIdentityRequest(ctx context.Context, x *Request, without s
 			httpserver.WarnThrottled(&c.failureLog, c.Log, "caller-url has not identified any caller yet: either this session has expired, or caller-id is wrong and all requests with a key get 401",
 				"route", x.Route.Path, "url", x.Route.CallerURL, "err", err)
 		}
-		return result{refusal: &Refusal{problem: callerRejected, Why: "caller-url returned no caller id: " + err.Error()}}, nil
+		noID := protocol.Unauthenticated.With("caller-url returned no caller id, and nothing was claimed. If the login has ended, log in, and send the same request again, with the same key. " +
+			"Otherwise the operator must correct the configuration: " + err.Error() + ". " + forGuests)
+		return result{refusal: &Refusal{problem: noID, Why: "caller-url returned no caller id: " + err.Error()}}, nil
 	}
 	if err != nil {
 		return result{}, err

@@ -9,8 +9,11 @@ import (
 	"golang.org/x/net/http/httpguts"
 )
 
-// CallerNamespace is the word in Settings.Namespace that stands for the id from caller-url.
-const CallerNamespace = "caller"
+// These words in Settings.Namespace stand for the id from caller-url, and for the header Authorization.
+const CallerNamespace, AuthorizationNamespace = "caller", "authorization"
+
+// LacksScope reports whether a route with these effective settings takes keys, but does not say how they are scoped.
+func (s Settings) LacksScope() bool { return s.Key != KeyOff && s.Namespace == "" }
 
 // Sources are the parts of a request that its namespace is made from. Their order does not matter.
 type Sources []Source
@@ -35,6 +38,9 @@ const maxName = 128
 
 // parseNamespace parses Settings.Namespace, such as "header:X-Account, optional-cookie:user".
 func parseNamespace(setting string) (Sources, error) {
+	if setting == "" {
+		return nil, nil
+	}
 	var list Sources
 	texts := strings.Split(setting, ",")
 	for _, text := range texts {
@@ -83,7 +89,7 @@ func (s Source) NamesCaller() bool {
 
 // SeparatesSigners reports whether the sources suit callers that sign their requests, and so send no
 // Authorization. That takes another required source that names the caller, or "shared", which shares
-// keys on purpose. With "authorization" alone, all signers would get the default namespace.
+// keys on purpose.
 func (list Sources) SeparatesSigners() bool {
 	return slices.ContainsFunc(list, func(s Source) bool {
 		return !s.Optional && slices.Contains([]string{CallerNamespace, "header", "cookie", "token", "shared"}, s.Kind)

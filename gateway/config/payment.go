@@ -116,7 +116,7 @@ func (s Settings) whyCancelIsUnsafe() string {
 		return "with renewed-token: run, a key looks unused under a new token, although its request has run"
 	case s.freesAfterError() != "":
 		return s.freesAfterError()
-	case !slices.ContainsFunc(namespace, Source.NamesCaller):
+	case len(namespace) > 0 && !slices.ContainsFunc(namespace, Source.NamesCaller):
 		return "with namespace " + s.Namespace + " callers share their keys, and one could cancel the request of another"
 	}
 	return ""

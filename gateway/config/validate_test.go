@@ -200,7 +200,7 @@ func TestARouteThatNeverMatchesIsHidden(t *testing.T) {
 
 func TestNamespacesThatAreRefused(t *testing.T) {
 	for text, want := range map[string]string{
-		"": "use authorization", "moon": "use authorization", "cookie:": "use authorization", "host:x": "use authorization", "authorization,": "use authorization",
+		"moon": "use authorization", "cookie:": "use authorization", "host:x": "use authorization", "authorization,": "use authorization",
 		"authorization,shared": "use it alone", "header:X-A, optional-header:x-a": "header:x-a is listed twice",
 	} {
 		if _, err := parseNamespace(text); err == nil || !strings.Contains(err.Error(), want) {

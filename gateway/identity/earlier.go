@@ -33,7 +33,7 @@ func (all *Router) earlierScope(id Identity) earlier {
 	rt, exact := id.Route, id.Exact
 	beforeCaller, alone := rt.sourcesBeforeCaller(id.Sent.Header)
 	try := func(sources config.Sources, reason Reason) earlier {
-		s, err := readScope(sources, id.Sent, id.CallerID)
+		s, err := readEarlierScope(sources, id.Request)
 		if err != nil || sources.ByToken() || protocol.ServiceNamespace(all.service, s.namespace()) == id.Namespace {
 			return earlier{} // the request would have been refused, or had the same namespace
 		}
@@ -53,9 +53,20 @@ func (all *Router) earlierScope(id Identity) earlier {
 	return try(beforeCaller, BeforeCallerURL)
 }
 
+// readEarlierScope is readScope, but lets a guest without cookies lack Authorization. Up to release 0.19.0, the
+// keys of such guests were stored under the scope authorization too.
+func readEarlierScope(sources config.Sources, r Request) (scope, error) {
+	lenient := slices.Clone(sources)
+	if i := lenient.Index(config.AuthorizationNamespace); i >= 0 && r.Sent.Header["Cookie"] == nil {
+		lenient[i].Optional = true
+	}
+	s, err := readScope(lenient, r.Sent, r.CallerID)
+	return scope{sources, s.values}, err
+}
+
 // formerPlace returns the one other namespace in which the cluster looks, or the zero Place.
 func (all *Router) formerPlace(id Identity, own scope, before earlier) Place {
-	mayBeStrangers := before.shared && !id.Key.IsUnique()
+	mayBeStrangers := before.shared && !id.Key.isLong()
 	// A cancellation leaves out a namespace without any credential: anybody may have used a short key there.
 	skip := id.Cancels && mayBeStrangers && !before.namesCaller()
 	if before.reason != "" && !skip {

@@ -15,7 +15,7 @@ func TestWhereTheGatewayLooks(t *testing.T) {
 	router := NewRouter("shop", []config.Route{
 		{Path: "/charges", Preset: config.PresetPayment, CallerURL: "/me"},
 		{Path: "/push", Preset: config.PresetWebhook},
-	}, config.Defaults)
+	}, config.Settings{Namespace: config.AuthorizationNamespace}.WithDefaults(config.Defaults))
 	const uuid = "6f1c2a9e-77b0-4c3d-9a55-0d2b1e7c8f34"
 	jwt := "Bearer e30." + base64.RawURLEncoding.EncodeToString([]byte(`{"sub":"ann"}`)) + ".c2ln"
 	replayed, refused := func(why Reason) string { return fmt.Sprint(why, true) }, func(why Reason) string { return fmt.Sprint(why, false) }
@@ -24,13 +24,13 @@ func TestWhereTheGatewayLooks(t *testing.T) {
 		scope                            string
 		places                           []string
 	}{
-		{"/notes", "7", "Bearer t", "", "shop/authorization:", nil},
-		{"/notes", "7", "bearer t", "", "shop/authorization:", []string{replayed(Release010)}},
-		{"/notes", uuid, jwt, "", "shop/authorization:", []string{refused(RenewedJWT), refused(UniqueKey), refused(RandomKey)}},
-		{"/charges", uuid, jwt, "", "shop/caller:", []string{replayed(BeforeCallerURL), refused(RenewedJWT), refused(UniqueKey), refused(RandomKey)}},
-		{"/charges", "7", "Bearer t", "s=1", "shop/caller:", []string{refused(BeforeCallerURL)}},
-		{"/charges", uuid, "", "s=1", "shop/caller:", []string{refused(UniqueKey)}},
-		{"/Charges/", "7", "Bearer t", "", "shop/caller:", []string{replayed(BeforePreset)}},
+		{"/notes", "7", "Bearer t", "", "shop/authorization:", []string{refused(RenewedToken)}},
+		{"/notes", "7", "bearer t", "", "shop/authorization:", []string{replayed(Release010), refused(RenewedToken)}},
+		{"/notes", uuid, jwt, "", "shop/authorization:", []string{refused(RenewedJWT), refused(ChangedScope), refused(RenewedToken)}},
+		{"/charges", uuid, jwt, "", "shop/caller:", []string{replayed(BeforeCallerURL), refused(RenewedJWT), refused(ChangedScope), refused(RenewedToken)}},
+		{"/charges", "7", "Bearer t", "s=1", "shop/caller:", []string{refused(BeforeCallerURL), refused(RenewedToken)}},
+		{"/charges", uuid, "", "s=1", "shop/caller:", []string{refused(ChangedScope)}},
+		{"/Charges/", "7", "Bearer t", "", "shop/caller:", []string{replayed(BeforePreset), refused(RenewedToken)}},
 		{"/push", uuid, "", "", "shop/path:", nil},
 	} {
 		r := httptest.NewRequest("POST", c.path, nil)

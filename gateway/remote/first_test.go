@@ -22,7 +22,7 @@ func TestTheFirstPaymentOfAGatewayIsFoundInEveryScope(t *testing.T) {
 		service, _ := url.Parse(virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusCreated) })).URL)
 		g, err := gateway.New(gateway.Config{
 			Cluster: connect(t, nodes, nil), Upstreams: []*url.URL{service}, Dial: virtual.DialContext, Log: testLog(t),
-			Routes: []gateway.Route{{Path: "/charges", Preset: "payment"}},
+			Routes: []gateway.Route{{Path: "/charges", Preset: "payment"}}, Default: gateway.Settings{Namespace: "authorization"},
 		})
 		if err != nil {
 			t.Fatal(err)

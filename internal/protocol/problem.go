@@ -50,9 +50,9 @@ var (
 	KeyMissing = define(Problem{Slug: "key-missing", Title: "Idempotency-Key is missing", Status: http.StatusBadRequest,
 		Detail: "send the header Idempotency-Key",
 		Help:   "The route requires an idempotency key. Send the header `Idempotency-Key`."})
-	NamespaceRequired = define(Problem{Slug: "namespace-required", Title: "The request names no tenant", Status: http.StatusBadRequest,
+	NamespaceRequired = define(Problem{Slug: "namespace-required", Title: "The request lacks a part of its key scope", Status: http.StatusBadRequest,
 		Detail: "send the credential or header by which idempotency keys are scoped",
-		Help:   "The credential, header or cookie that scopes the route's keys is missing or repeated, or a plain key has no credential. Send it once, and keep the key: an earlier attempt may have run."})
+		Help:   "The credential, header or cookie that scopes the route's keys is missing or repeated. Send it once, with the same key. `detail` names the setting for callers who have none."})
 	Unauthenticated = define(Problem{Slug: "unauthenticated", Title: "Not authenticated", Status: http.StatusUnauthorized,
 		Detail: "send a valid token as Authorization: Bearer",
 		Help:   "The request has no valid credentials. Send a current token."})
@@ -81,8 +81,9 @@ var (
 	Conflict = define(Problem{Slug: "conflict", Title: "Conflict with the cluster's current state", Status: http.StatusConflict,
 		Help: "The current state of the key or the cluster does not allow this operation. Follow the advice in `detail`."})
 	CredentialChanged = define(Problem{Slug: "credential-changed", Title: "The request was sent with another token before", Status: http.StatusConflict,
-		Detail: "the request may have run under an earlier token, and does not run again: do not use a new key. Send it with the earlier token, or check its outcome with the service",
-		Help:   "The same key and request may already have run under an earlier token. Retry with that token, or ask the service for the outcome, but do not use a new key."})
+		Detail: "the request may have run under an earlier token, and does not run again: do not use a new key. Send it with the earlier token, or check its outcome with the service. " +
+			"If another customer has sent the same key and body, the operator can allow that with caller-url, or with renewed-token: run if credentials never change",
+		Help: "The same key and request may already have run under an earlier token. Retry with that token, or ask the service for the outcome, but do not use a new key."})
 	DuplicateResource = define(Problem{Slug: "duplicate-resource", Title: "A resource with the same unique field exists", Status: http.StatusConflict,
 		Help: "Another resource has the same value in a unique field. Use the resource that `resource_id` names, or change the value of `field`."})
 	InProgress = define(Problem{Slug: "in-progress", Title: "A request is outstanding for this Idempotency-Key", Status: http.StatusConflict, Retryable: true, RetryAfter: 1,

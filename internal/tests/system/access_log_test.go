@@ -27,7 +27,7 @@ func accessLines(log string) map[string]int {
 func TestANodeLogsEachRequestAtItsAPIOverALinkAndAtItsGateway(t *testing.T) {
 	t.Parallel()
 	gateway := plainClient{addr: freeAddr(t)}
-	nodes := startProcesses(t, 1, "--access-log", "--log-format", "json", "--log-level", "error", "--gateway-addr", gateway.addr, "--upstream", newCountingUpstream(t).url)
+	nodes := startProcesses(t, 1, "--access-log", "--log-format", "json", "--log-level", "error", "--gateway-addr", gateway.addr, "--upstream", newCountingUpstream(t).url, withGuests)
 	node := nodes.nodes[0]
 	c, err := onced.New(onced.Config{Nodes: []string{node.HTTP}})
 	orFatal(t, err)

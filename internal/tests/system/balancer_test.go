@@ -203,7 +203,7 @@ func (s *service) balance(environ ...string) {
 // gatewayFlags returns the flags of gateway i. The lease is longer than any request to onced takes,
 // so that no claim expires before it is used.
 func (s *service) gatewayFlags(i int) []string {
-	return []string{"--gateway-addr", s.gateways[i], "--upstream", s.upstream.url, shortKeys, "--gateway-lease", "11s", "--drain-delay", "3s"}
+	return []string{"--gateway-addr", s.gateways[i], "--upstream", s.upstream.url, withGuests, "--gateway-lease", "11s", "--drain-delay", "3s"}
 }
 
 // startNode starts a node with its gateway.

@@ -106,7 +106,7 @@ func TestAPageOfAnotherOriginReadsReplaysAndRefusals(t *testing.T) {
 	}
 	listed, other := serve(t, page(0)), serve(t, page(1))
 
-	g := newProcesses(t, 1, "--upstream", serve(t, http.HandlerFunc(orderService)), "--gateway-cors-origins", listed, shortKeys)
+	g := newProcesses(t, 1, "--upstream", serve(t, http.HandlerFunc(orderService)), "--gateway-cors-origins", listed, withGuests)
 	gateway := freeAddr(t)
 	g.nodes[0].Flags = []string{"--gateway-addr", gateway}
 	g.start(0)

@@ -32,7 +32,7 @@ func TestCallersLeaveANodeThatIsCutOff(t *testing.T) {
 		lone.startNode(i)
 	}
 	wellGateway := freeAddr(t)
-	well := startProcesses(t, 1, "--gateway-addr", wellGateway, "--upstream", upstream.url, shortKeys)
+	well := startProcesses(t, 1, "--gateway-addr", wellGateway, "--upstream", upstream.url, withGuests)
 	lone.awaitReady()
 	lone.kill(1)
 	lone.kill(2)

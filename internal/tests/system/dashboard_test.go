@@ -74,7 +74,7 @@ func TestEveryQueryOfTheDashboardHasData(t *testing.T) {
 	}
 
 	c, beside, gateway := startProcesses(t, 3, "--max-store", "1GiB"), newProcesses(t, 1), freeAddr(t)
-	beside.runGateway(0, c, "--listen", gateway, "--upstream", serve(t, http.HandlerFunc(chargeOrCrash)), "--service", "shop", "--config",
+	beside.runGateway(0, c, "--listen", gateway, "--upstream", serve(t, http.HandlerFunc(chargeOrCrash)), "--service", "shop", byAuthorization, "--config",
 		writeFile(t, "routes: [{path: /refuse, same: [order], same-then: refuse}, {path: /warn, same: [order]}]"))
 	beside.awaitReady()
 	addr := freeAddr(t)

@@ -14,7 +14,7 @@ func TestARetryOfAnErasedResponseDoesNotRun(t *testing.T) {
 	t.Parallel()
 	g := &gated{up: startUpstream(t), processes: startProcesses(t, 2)}
 	upstream := "--upstream=http://" + g.up.addr
-	g.addrs = []string{g.gatewayFor(upstream, shortKeys, "--service=pay").HTTP}
+	g.addrs = []string{g.gatewayFor(upstream, withGuests, "--service=pay").HTTP}
 	if r := g.send(0, "/charges", "order-1"); r.status != http.StatusCreated {
 		t.Fatalf("the payment gets %d %s (%v)", r.status, r.body, r.err)
 	}
@@ -31,7 +31,7 @@ func TestARetryOfAnErasedResponseDoesNotRun(t *testing.T) {
 		t.Errorf("the other node has %s", a.body)
 	}
 	token := "--token-file=" + writeFile(t, g.must(create...))
-	g.addrs = append(g.addrs, g.gatewayFor(upstream, shortKeys, "--service=pay", token).HTTP)
+	g.addrs = append(g.addrs, g.gatewayFor(upstream, withGuests, "--service=pay", token).HTTP)
 	for i := range g.addrs {
 		g.send(i, "/charges", "order-1").wantsProblem(http.StatusGone, "response-not-kept")
 	}
@@ -45,7 +45,7 @@ func TestAGatewayWithTheTokenOfAnotherServiceIsNotReady(t *testing.T) {
 	c, beside := startProcesses(t, 1), newProcesses(t, 3)
 	token := writeFile(t, c.must("token", "create", "pay", "--role", "gateway", "--service", "pay"))
 	for i, service := range []string{"pay", "payments", ""} {
-		beside.runGateway(i, c, "--listen", freeAddr(t), "--upstream", "http://"+freeAddr(t), "--token-file", token, "--service="+service)
+		beside.runGateway(i, c, "--listen", freeAddr(t), "--upstream", "http://"+freeAddr(t), byAuthorization, "--token-file", token, "--service="+service)
 	}
 	eventually.True(t, "the gateway of that service", func() bool { return beside.ready(0) })
 	for i := 1; i < 3; i++ {

@@ -38,7 +38,7 @@ func startNetworked(t *testing.T, routes string, flags ...string) *networked {
 	t.Cleanup(transport.CloseIdleConnections)
 	through := &http.Client{Timeout: client.Timeout, Transport: transport}
 	n := &networked{net: network, gated: &gated{up: startUpstreamOn(t, network.Clients, network.Clients.At(0), through)}}
-	n.processes = newProcesses(t, len(network.Hosts), n.gated.flags(routes, append(flags, "--insecure", shortKeys)...)...)
+	n.processes = newProcesses(t, len(network.Hosts), n.gated.flags(routes, append(flags, "--insecure", withGuests)...)...)
 	n.client = through
 	for i, p := range n.nodes {
 		host := network.Hosts[i]

@@ -112,17 +112,19 @@ type gated struct {
 	addrs []string // the addresses of the gateways, by node
 }
 
-// shortKeys is the flag with which a gateway takes keys such as order-1 from callers without a credential.
-const shortKeys = "--gateway-namespace=optional-authorization"
+// These flags are key scopes. Every release knows byAuthorization, under which those up to 0.19.0 accept guests too.
+const (
+	withGuests      = "--gateway-namespace=optional-authorization"
+	byAuthorization = "--gateway-namespace=authorization"
+)
 
-// randomKey needs no such flag.
 const randomKey = "8e03978e-40d5-43e8-bc93-6894a57f9324"
 
 // startGated starts n nodes with the given routes and flags.
 func startGated(t *testing.T, n int, routes string, flags ...string) *gated {
 	t.Helper()
 	g := &gated{up: startUpstream(t)}
-	g.processes = newProcesses(t, n, g.flags(routes, append(flags, shortKeys)...)...)
+	g.processes = newProcesses(t, n, g.flags(routes, append(flags, withGuests)...)...)
 	for i, p := range g.nodes {
 		g.addrs = append(g.addrs, freeAddr(t))
 		p.Flags = []string{"--gateway-addr", g.addrs[i]}

@@ -71,8 +71,8 @@ func TestTheAdviceOfTheLocalClusterWorks(t *testing.T) {
 if cluster help | grep ONCED_SERVICE=; then exit 1; fi
 
 echo 'routes: [{path: /charges, key: required}]' >routes.yaml
-fails 'add --config=/dev/null to ONCED_CLUSTER_FLAGS' up --config routes.yaml --upstream $service
-ONCED_CLUSTER_FLAGS=--config=/dev/null cluster up --config routes.yaml --upstream $service --balancer
+fails 'add --config=/dev/null to ONCED_CLUSTER_FLAGS' up --config routes.yaml --upstream $service --gateway-namespace shared
+ONCED_CLUSTER_FLAGS=--config=/dev/null cluster up --config routes.yaml --upstream $service --gateway-namespace shared --balancer
 grep /charges "$ONCED_CLUSTER_DIR/g1.started"
 
 # An HAProxy whose nodes still run is not left over.

@@ -43,7 +43,7 @@ func TestANodeServesWithoutAReaderOfItsLog(t *testing.T) {
 	bin := built(t, binary)
 	node := g.nodes[0]
 	command := exec.Command(bin, "serve", "--data-dir", node.Dir, "--http-addr", node.HTTP, "--raft-addr", node.Raft,
-		"--gateway-addr", g.addrs[0], "--upstream", "http://"+g.up.addr, shortKeys)
+		"--gateway-addr", g.addrs[0], "--upstream", "http://"+g.up.addr, withGuests)
 	command.Stderr = log
 	g.launch(node, command)
 	log.Close()

@@ -75,11 +75,11 @@ func TestRetriesOfALargeResponseKillNoNode(t *testing.T) {
 	c := newProcesses(t, 1)
 	bin, p, own, beside := built(t, c.binary), c.nodes[0], freeAddr(t), freeAddr(t)
 	c.launch(p, exec.Command("sh", "-c", `echo $$ > "$0" && exec "$@"`, processes,
-		bin, "serve", "--data-dir", p.Dir, "--http-addr", p.HTTP, "--raft-addr", p.Raft, "--gateway-addr", own, "--upstream", upstream.URL))
+		bin, "serve", "--data-dir", p.Dir, "--http-addr", p.HTTP, "--raft-addr", p.Raft, "--gateway-addr", own, "--upstream", upstream.URL, withGuests))
 	c.awaitReady()
 	var sidecar process.Process
 	sidecar.EndWith(t, "the sidecar")
-	if err := sidecar.Start(exec.Command(bin, "gateway", "--nodes", p.HTTP, "--listen", beside, "--upstream", upstream.URL, "--service", "files")); err != nil {
+	if err := sidecar.Start(exec.Command(bin, "gateway", "--nodes", p.HTTP, "--listen", beside, "--upstream", upstream.URL, "--service", "files", withGuests)); err != nil {
 		t.Fatal(err)
 	}
 	many := &http.Client{Transport: &http.Transport{DisableKeepAlives: true}, Timeout: patience}

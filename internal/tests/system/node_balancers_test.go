@@ -286,7 +286,7 @@ func TestNginxServesNodesAndGatewaysTogether(t *testing.T) {
 	t.Parallel()
 	installed(t, "nginx", "nginx-light")
 	api, gateway := freeAddr(t), freeAddr(t)
-	node := startProcesses(t, 1, "--gateway-addr", gateway, "--upstream", newCountingUpstream(t).url).nodes[0].HTTP
+	node := startProcesses(t, 1, "--gateway-addr", gateway, "--upstream", newCountingUpstream(t).url, withGuests).nodes[0].HTTP
 	gatewaysConf, shop := configured(t, "../../../deploy/nginx/onced.conf", []string{gateway, gateway, gateway}, "")
 	log := &process.Log{}
 	startServer(t, nginxWith(t, nodesConf(t, api, []string{node, node, node}), gatewaysConf), log, api, shop)

@@ -35,7 +35,7 @@ func upgradeAllAtOnce(t *testing.T, r released.Release) {
 	const routes = "routes: [{path: /host, namespace: host}, {path: /content, canonical: true}]"
 	const sidecar, service = 2, 3 // in g.addrs, which begins with the gateways of the nodes
 	g := &gated{up: startUpstream(t), addrs: []string{freeAddr(t), freeAddr(t), freeAddr(t), ""}}
-	g.processes = newProcesses(t, 2, g.flags(routes, "--unique", "email")...)
+	g.processes = newProcesses(t, 2, g.flags(routes, byAuthorization, "--unique", "email")...)
 	g.binary = ofRelease(r)
 	for i, p := range g.nodes {
 		p.Flags = []string{"--gateway-addr", g.addrs[i]}
@@ -80,7 +80,7 @@ func upgradeAllAtOnce(t *testing.T, r released.Release) {
 	g.start(1)
 	g.awaitReady()
 	sidecars := newProcesses(t, 1)
-	g.startGateway(sidecars, 0, g.addrs[sidecar], "--config", writeFile(t, routes))
+	g.startGateway(sidecars, 0, g.addrs[sidecar], byAuthorization, "--config", writeFile(t, routes))
 	sidecars.awaitReady()
 	startService(process.Program("service", "build", ".", source))
 

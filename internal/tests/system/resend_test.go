@@ -154,7 +154,7 @@ func TestNginxDoesNotStoreALargeUploadWithAKey(t *testing.T) {
 	t.Parallel()
 	installed(t, "nginx", "nginx-light")
 	sidecar, gateway := newProcesses(t, 1), freeAddr(t)
-	sidecar.runGateway(0, startProcesses(t, 1), "--listen", gateway, "--upstream", newCountingUpstream(t).url, shortKeys)
+	sidecar.runGateway(0, startProcesses(t, 1), "--listen", gateway, "--upstream", newCountingUpstream(t).url, withGuests)
 	sidecar.awaitReady()
 	addr := startNginx(t, slices.Repeat([]string{gateway}, 3))
 	for _, upload := range []struct{ path, size string }{

@@ -87,7 +87,7 @@ func upgradeOneByOne(t *testing.T, sidecarFlags ...string) {
 	u := &upgrade{gated: &gated{processes: c, up: startUpstream(t), addrs: []string{freeAddr(t), freeAddr(t)}}, users: kept{}}
 	sidecars := newProcesses(t, len(u.addrs))
 	// The lease is long, so that no claim expires on a slow machine.
-	sidecarFlags = append(sidecarFlags, "--config", writeFile(t, upgradedRoutes), "--gateway-lease", "1m",
+	sidecarFlags = append(sidecarFlags, "--config", writeFile(t, upgradedRoutes), "--gateway-lease", "1m", byAuthorization,
 		"--tls", writeFile(t, outputOf(t, last, "cert", "ca", file)),
 		"--token-file", writeFile(t, outputOf(t, last, "token", "create", "sidecars", "--role", "gateway", "--tls", file, "--addr", c.nodes[0].HTTP)))
 	startSidecar := func(i int, program func() (string, error)) {
@@ -138,10 +138,9 @@ const upgradedRoutes = `routes: [{path: /charges, preset: payment}, {path: /hook
 
 const jwtOfAnn = "Bearer e30.eyJzdWIiOiJhbm4ifQ." // {"sub":"ann"}
 
-// upgradedRequests have each way in which a sidecar chooses a key scope and a fingerprint by default.
+// upgradedRequests have each way in which a sidecar chooses a key scope and a fingerprint.
 var upgradedRequests = []struct{ path, token, renewed string }{
-	{"/orders", "", ""},
-	{"/orders", "Bearer one", ""},
+	{"/orders", "Bearer one", "Bearer two"},
 	{"/orders", jwtOfAnn + "one", jwtOfAnn + "two"},
 	{"/orders?item=b&item=a", jwtOfAnn + "one", jwtOfAnn + "two"},
 	{"/charges", "Bearer one", "Bearer two"},

@@ -25,7 +25,7 @@ func TestTheMetricOfTheSettingsDiffersOnlyIfTheyDo(t *testing.T) {
 	const want = "d2ee4de9" // another digest would raise the alert during an upgrade
 	for flags, same := range map[string]bool{
 		"--unique email,phone": true,
-		"--unique phone,email --ttl 1d --upstream http://" + freeAddr(t) + " --gateway-addr " + freeAddr(t): true,
+		"--unique phone,email --ttl 1d --namespace shared --upstream http://" + freeAddr(t) + " --gateway-addr " + freeAddr(t): true,
 		"--unique email":                   false,
 		"--unique email,phone --ttl 48h":   false,
 		"--unique email,phone --lease 10s": false,
@@ -45,7 +45,7 @@ func TestAWarningAboutTheConfigurationIsLoggedOnce(t *testing.T) {
 	defer taken.Close()
 	for _, args := range [][]string{
 		{"serve", "--data-dir", t.TempDir(), "--http-addr", taken.Addr().String()},
-		{"gateway", "--service", "shop", "--nodes", freeAddr(t), "--upstream", "http://" + freeAddr(t), "--listen", taken.Addr().String()},
+		{"gateway", "--service", "shop", byAuthorization, "--nodes", freeAddr(t), "--upstream", "http://" + freeAddr(t), "--listen", taken.Addr().String()},
 	} {
 		for range 20 {
 			cmd := exec.Command(built(t, binary), args...)

@@ -25,7 +25,7 @@ func printTimerSlack() {
 func TestASidecarHasCoarseTimers(t *testing.T) {
 	t.Parallel()
 	sidecar := newProcesses(t, 1)
-	sidecar.runGateway(0, startProcesses(t, 1), "--listen", freeAddr(t), "--upstream", "http://"+freeAddr(t))
+	sidecar.runGateway(0, startProcesses(t, 1), "--listen", freeAddr(t), "--upstream", "http://"+freeAddr(t), byAuthorization)
 	sidecar.awaitReady()
 	slack, err := os.ReadFile(fmt.Sprintf("/proc/%d/timerslack_ns", sidecar.nodes[0].Cmd.Process.Pid))
 	if os.IsPermission(err) {
@@ -40,7 +40,7 @@ func TestAConfigurationMayComeFromAPipe(t *testing.T) {
 	t.Parallel()
 	sidecar := newProcesses(t, 1)
 	cmd := exec.Command(built(t, binary), "gateway", "--config", "/dev/stdin", "--listen", freeAddr(t), "--metrics-addr", sidecar.nodes[0].HTTP)
-	cmd.Stdin = strings.NewReader(fmt.Sprintf("service: shop\nnodes: [%q]\nupstream: http://%s\n", startProcesses(t, 1).nodes[0].HTTP, freeAddr(t)))
+	cmd.Stdin = strings.NewReader(fmt.Sprintf("service: shop\nnamespace: shared\nnodes: [%q]\nupstream: http://%s\n", startProcesses(t, 1).nodes[0].HTTP, freeAddr(t)))
 	sidecar.launch(sidecar.nodes[0], cmd)
 	sidecar.awaitReady()
 }

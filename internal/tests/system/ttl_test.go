@@ -15,7 +15,7 @@ func TestASidecarKeepsKeysAsLongAsTheNodesUnlessItHasATTL(t *testing.T) {
 	c.awaitReady()
 	upstream := "--upstream=" + serve(t, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { w.WriteHeader(http.StatusCreated) }))
 	routes := "--config=" + writeFile(t, "routes: [{path: /charges, preset: payment}, {path: /hooks, preset: webhook}, {path: /day, ttl: 24h}]")
-	plain, written := c.gatewayFor(upstream, routes, "--service=plain"), c.gatewayFor("--upstream="+serve(t, http.NotFoundHandler()), "--service=written", "--ttl=24h")
+	plain, written := c.gatewayFor(upstream, routes, byAuthorization, "--service=plain"), c.gatewayFor("--upstream="+serve(t, http.NotFoundHandler()), byAuthorization, "--service=written", "--ttl=24h")
 	for url, hours := range map[string]int{
 		plain.HTTP + "/orders": 72, plain.HTTP + "/charges": 72, plain.HTTP + "/hooks": 96, plain.HTTP + "/day": 24, written.HTTP + "/orders": 24,
 	} {

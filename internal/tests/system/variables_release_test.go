@@ -84,7 +84,7 @@ func TestAVariableThatWasIgnoredStopsTheUpgrade(t *testing.T) {
 	}
 
 	s.mustTerminate(0)
-	s.serve(0, binary)
+	s.serve(0, binary, "ONCED_GATEWAY_NAMESPACE=authorization")
 	s.order(0, "a", 1)
 }
 

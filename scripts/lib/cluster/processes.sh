@@ -95,14 +95,21 @@ check_ports() {
 # start a gateway of its own.
 limit_variables() { [[ $1 == g* ]] || unset ONCED_UPSTREAM ONCED_SERVICE ONCED_NODES ONCED_LISTEN; }
 
+# trial_scope is the gateways' key scope unless the user states one. With it, a first curl needs no credential.
+trial_scope=optional-authorization
+
 # set_line sets line to the arguments of the node or gateway $1.
 set_line() {
+  local errors
   if [[ $1 == g* ]]; then
     line=(gateway --listen "$(gateway_addr "$1")" --nodes "$(http_addr "n${1#g}"),$(http_addr n1),$(http_addr n2),$(http_addr n3)" --upstream "$upstream")
     # shellcheck disable=SC2207 # bash 3.2 has no mapfile, and the words have no spaces
     line+=($(further gateways))
-    # Ask onced whether the name is missing: a variable or a file may set it, and releases up to 0.18.0 refuse @none.
-    [[ $("$bin" config "${line[@]}" 2>&1) != *"--service @none"* ]] || line+=(--service @none)
+    # Ask onced what is missing, since a variable or a file may set it.
+    errors=$("$bin" config "${line[@]}" 2>&1) || true
+    [[ $errors != *"--service @none"* ]] || line+=(--service @none)
+    # Whoever has written a file gets onced's own question.
+    [[ $errors != *"no key scope is set"* || -n ${ONCED_CONFIG:-} ]] || line+=(--namespace "$trial_scope")
   else
     line=(serve --node-id "$1" --data-dir "$dir/$1" --http-addr "$(http_addr "$1")" --raft-addr "$(raft_addr "$1")" --peers "$(peers)")
     # shellcheck disable=SC2207

@@ -42,7 +42,7 @@ func Routes() []gateway.Route {
 // NodeConfig returns Routes as a configuration file.
 func NodeConfig() string {
 	var b strings.Builder
-	b.WriteString("routes:\n")
+	b.WriteString("namespace: authorization\nroutes:\n")
 	for _, r := range Routes() {
 		fmt.Fprintf(&b, "  - path: %q\n    on-lapse: %s\n    ttl: %v\n    lease: %v\n    timeout: %v\n    namespace: %q\n",
 			r.Path, r.OnLapse, r.TTL, r.Lease, r.Timeout, r.Namespace)

@@ -105,7 +105,7 @@ func (g *Gateways) start(ctx context.Context) error {
 	}
 	for i, n := range g.cluster.Nodes {
 		addr := addrs[i]
-		cmd := exec.Command(n.Binary, "gateway", "--nodes", strings.Join(g.apis(i), ","), "--insecure", "--listen", addr, "--upstream", g.service, "--service", "shop")
+		cmd := exec.Command(n.Binary, "gateway", "--nodes", strings.Join(g.apis(i), ","), "--insecure", "--listen", addr, "--upstream", g.service, "--service", "shop", "--namespace", "authorization")
 		cmd.Env = child.EnvWithoutCluster()
 		// A test build of onced holds ONCED_RESIDENT bytes of extra memory, like a node with many keys
 		// (cmd/onced/resident.go). Only the nodes should do that, so a gateway gets a single byte.

@@ -50,8 +50,9 @@ const (
 	forged    = "a response to a forged token"
 )
 
-// defaultSettings set nothing for /charges, so that it has the gateway's defaults.
+// defaultSettings set only the key scope for /charges, so that it has the gateway's other defaults.
 const defaultSettings = `
+namespace: authorization
 routes:
   - {path: /retried, on-lapse: retry}
 `

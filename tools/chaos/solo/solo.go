@@ -127,6 +127,7 @@ func start(ctx context.Context, dir string, to *history.Writer, clock func() his
 	n.api = serve(apiListener, api.NewHTTPServer(handler))
 	n.proxy, err = gateway.New(gateway.Config{
 		Cluster: n.cluster, Upstreams: []*url.URL{{Scheme: "http", Host: upstreamListener.Addr().String()}}, Routes: load.Routes(), Log: log,
+		Default: gateway.Settings{Namespace: "authorization"},
 	})
 	if err != nil {
 		return n, fmt.Errorf("make gateway: %w", err)
