@@ -18,19 +18,23 @@ import (
 
 // This file keeps JSON from changing a value unnoticed: it decodes numbers exactly, and refuses what JSON would garble.
 
-// decodeExactly is json.Unmarshal, except that it rounds no integer in an any.
+// decodeExactly is json.Unmarshal, except that it rounds no integer in an any, or in a named one such as driver.Value.
 func decodeExactly(encoded []byte, v any) error {
 	return jsonv2.Unmarshal(encoded, v, json.DefaultOptionsV1(), exactNumbers)
 }
 
-var exactNumbers = jsonv2.WithUnmarshalers(jsonv2.UnmarshalFromFunc(func(decoder *jsontext.Decoder, v *any) error {
-	if decoder.PeekKind() != jsontext.KindNumber {
+// exactNumbers gets a pointer to each value of any type. A function for *any would miss the named ones.
+var exactNumbers = jsonv2.WithUnmarshalers(jsonv2.UnmarshalFromFunc(func(decoder *jsontext.Decoder, pointer any) error {
+	v := reflect.ValueOf(pointer).Elem()
+	if v.Kind() != reflect.Interface || v.Type().NumMethod() > 0 || decoder.PeekKind() != jsontext.KindNumber {
 		return errors.ErrUnsupported // tells package json to decode the value in the usual way
 	}
 	text, err := decoder.ReadValue()
-	if err == nil {
-		*v, err = exactNumber(string(text))
+	if err != nil {
+		return err
 	}
+	number, err := exactNumber(string(text))
+	v.Set(reflect.ValueOf(number))
 	return err
 }))
 

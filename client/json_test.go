@@ -2,6 +2,7 @@ package client_test
 
 import (
 	"context"
+	"database/sql/driver"
 	"encoding/json"
 	"math"
 	"reflect"
@@ -16,8 +17,9 @@ func TestAResultKeepsEveryDigit(t *testing.T) {
 		ID    any
 		Extra map[string]any
 		Typed float64
+		Row   []driver.Value
 	}
-	want := result{ID: int64(1234567890123456789), Typed: 1.2345678901234567e18, Extra: map[string]any{
+	want := result{ID: int64(1234567890123456789), Typed: 1.2345678901234567e18, Row: []driver.Value{int64(1234567890123456789), 4.5, "a", nil}, Extra: map[string]any{
 		"integers": []any{int64(1<<53 + 1), int64(1 << 60), int64(1234567890123456800), int64(math.MinInt64), uint64(math.MaxUint64), json.Number("18446744073709551617")},
 		"floats":   []any{0.0, -3.0, 4.5, float64(1 << 53), 1e18, 1.2345678901234567e20, 1e30},
 		"others":   map[string]any{"text": "1234567890123456789", "nothing": nil, "yes": true},
