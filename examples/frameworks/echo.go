@@ -5,7 +5,7 @@ package frameworks
 import (
 	"net/http"
 
-	"github.com/labstack/echo/v4"
+	"github.com/labstack/echo/v5"
 )
 
 // newEcho serves POST /charges with charge, once for each key. once is the middleware that
@@ -19,9 +19,9 @@ func newEcho(once func(http.Handler) http.Handler, charge echo.HandlerFunc) http
 // sendErrors makes Echo send an error at once. By default it does that only after the middleware
 // has returned, too late to be recorded.
 func sendErrors(next echo.HandlerFunc) echo.HandlerFunc {
-	return func(c echo.Context) error {
+	return func(c *echo.Context) error {
 		if err := next(c); err != nil {
-			c.Error(err)
+			c.Echo().HTTPErrorHandler(c, err)
 		}
 		return nil
 	}

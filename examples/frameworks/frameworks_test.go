@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"github.com/gin-gonic/gin"
-	"github.com/labstack/echo/v4"
+	"github.com/labstack/echo/v5"
 
 	"github.com/onced/onced/client"
 	"github.com/onced/onced/internal/tests/process"
@@ -27,7 +27,7 @@ func TestADeclinedCardIsReplayed(t *testing.T) {
 	oneUser := func(*http.Request) (string, error) { return "user 7", nil }
 	once := client.Middleware(c, client.MiddlewareConfig{Namespace: oneUser, Log: slog.New(slog.NewTextHandler(&log, nil))})
 	runs := 0
-	declineEcho := func(echo.Context) error {
+	declineEcho := func(*echo.Context) error {
 		runs++
 		return echo.NewHTTPError(http.StatusPaymentRequired, "card declined")
 	}
