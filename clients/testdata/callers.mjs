@@ -101,6 +101,8 @@ const exactKey = fresh();
 for (const work of [() => exact, assert.fail]) assert.deepEqual(await onced.once(exactKey, work), exact);
 BigInt.prototype.toJSON = function () { return String(this); }; // as many programs do
 assert.deepEqual((await onced.createResource([5n, 1234567890123456789n])).data, [5, 1234567890123456789n]);
+const neighbours = Array.from({ length: 1000 }, (_, i) => 1234567890123456789n + BigInt(i));
+assert.deepEqual((await onced.createResource(neighbours)).data.map((id) => BigInt(String(id))), neighbours);
 
 // A timeout has the same cause as with an AbortSignal.
 const mute = createServer((socket) => socket.unref()).listen(0, "127.0.0.1");
