@@ -100,7 +100,7 @@ func TestAnAddressThatIsNoNodeHidesNoNode(t *testing.T) {
 	node := newResourceRig(t).addr
 	unready := newStandIn(t, http.StatusServiceUnavailable, `{"type":"urn:onced:unavailable"}`)
 	for _, addr := range append(foreign, "https://"+foreign[0]) {
-		for _, line := range []string{"ready", "status", "key list", "resource list", "backup -", "resource import -"} {
+		for _, line := range []string{"ready", "status", "key list", "resource list", "backup -", "resource import - --key-prefix a:"} {
 			if _, _, err := operate(t, strings.NewReader(`{"n":1}`), strings.Fields(line+" --addr "+addr+","+node)...); err != nil {
 				t.Errorf("%s, behind %s: %v", line, addr, err)
 			}

@@ -21,13 +21,15 @@ func (r *resourceRig) importOf(text string) string {
 
 func TestAnExportGoesBackIntoItsNamespaces(t *testing.T) {
 	from, to := newResourceRig(t), newResourceRig(t)
-	from.succeeds(from.importOf(`{"email":"ann"}`), "Format: documents")
-	from.succeeds(from.importOf(`{"email":"bob"}`)+" --namespace a&b", "safe to run again until")
-	export := to.importOf(from.succeeds("list --all-namespaces", ""))
+	from.succeeds(from.importOf(`{"email":"ann"}`)+" --key-prefix ann:", "Format: documents")
+	from.succeeds(from.importOf(`{"email":"bob"}`)+" --key-prefix bob: --namespace a&b", "safe to run again until")
+	unstated := to.importOf(from.succeeds("list --all-namespaces", ""))
+	export := unstated + " --format export"
+	to.fails(unstated, "--format export")
 	to.fails(export+" --namespace shop", "leave out --namespace")
 	to.fails(export+" --key-prefix é", "--key-prefix")
-	to.fails(export+" --format bodies", "2 of 2 records")
-	to.fails(export+".missing", "no such file")
+	to.fails(unstated+" --format bodies", "2 of 2 records")
+	to.fails(unstated+".missing", "no such file")
 	to.succeeds("list --all-namespaces", "no resources")
 	to.succeeds(export, "makes copies")
 	to.succeeds(export, "2 already imported")
@@ -41,7 +43,7 @@ func TestManyRecordsInOneResourceGetANote(t *testing.T) {
 	r.succeeds(`create b --data [{},{}]`, "resource import")
 	r.succeeds(`create c --data [1,2]`, "")
 	r.fails(`create d --data {}{}`, "resource import")
-	r.fails(r.importOf(`{"users":[{},{}]}`), "seems to wrap the records")
+	r.fails(r.importOf(`{"users":[{},{}]}`), "may wrap the records")
 }
 
 func TestTwoClustersInOneListAreNoticed(t *testing.T) {

@@ -117,11 +117,11 @@ func TestADeleteCanErase(t *testing.T) {
 func TestAnImportDoesNotAdviseStoringErasedDataAgain(t *testing.T) {
 	r := newResourceRig(t)
 	var imported struct{ ID string }
-	if err := json.Unmarshal([]byte(r.succeeds("import -", "1 created")), &imported); err != nil {
+	if err := json.Unmarshal([]byte(r.succeeds("import - --key-prefix a:", "1 created")), &imported); err != nil {
 		t.Fatal(err)
 	}
 	r.succeeds("delete --erase "+imported.ID, "")
-	if stdout, _, err := r.run("import -"); err == nil || !strings.Contains(stdout, "has since been erased") || strings.Contains(stdout, "--key-prefix") {
+	if stdout, _, err := r.run("import - --key-prefix a:"); err == nil || !strings.Contains(stdout, "has since been erased") || strings.Contains(stdout, "--key-prefix") {
 		t.Errorf("stdout %q, error %v", stdout, err)
 	}
 }
@@ -163,7 +163,7 @@ func TestACreateAndAnImportChooseTheirTTL(t *testing.T) {
 		t.Errorf("the key is %v, %v", record, err)
 	}
 	earliest := time.Now().Add(47 * time.Hour)
-	_, said, err := r.run("import - --ttl 2d")
+	_, said, err := r.run("import - --key-prefix a: --ttl 2d")
 	_, rest, _ := strings.Cut(said, "safe to run again until ")
 	until, _, _ := strings.Cut(rest, ",")
 	if deadline, _ := time.Parse(time.RFC3339, until); err != nil || deadline.Before(earliest) {

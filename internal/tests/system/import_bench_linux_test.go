@@ -47,7 +47,7 @@ func BenchmarkImport(b *testing.B) {
 			b.Fatal(err)
 		}
 		nodes := process.StartCluster(b, 3)
-		command := exec.Command(nodes[0].Cmd.Path, "resource", "import", file.Name(), "--addr", strings.Join(nodes.URLs(), ","))
+		command := exec.Command(nodes[0].Cmd.Path, "resource", "import", file.Name(), "--key-prefix", "bench:", "--addr", strings.Join(nodes.URLs(), ","))
 		measure(b, command.Run)
 		b.ReportMetric(float64(command.ProcessState.SysUsage().(*syscall.Rusage).Maxrss)/1024, "peak-MiB")
 	}

@@ -61,7 +61,7 @@ func withRig(t *testing.T, test func(*testing.T, *rig), change ...func(*cluster.
 		if err != nil {
 			t.Fatal(err)
 		}
-		r.Import = Import{Cluster: nodes, Format: Auto}
+		r.Import = Import{Cluster: nodes, KeyPrefix: "import:"}
 		test(t, r)
 	})
 }
@@ -129,9 +129,10 @@ func TestEqualDocumentsAreEachStoredOnce(t *testing.T) {
 
 func TestARefusedRecordStopsNoOther(t *testing.T) {
 	withRig(t, func(t *testing.T, r *rig) {
+		r.Format = Bodies
 		request := func(key, data string) string { return fmt.Sprintf(`{"idempotencyKey":%q,"data":%s}`, key, data) }
 		r.run(false, "2 created, 0 already imported, 0 duplicate, 4 failed", lines(request("a", "1")), meanwhile(func() {}),
-			lines("{", request("a", "2"), request("b", "null"), request("c", strings.Repeat("1", 2000))), meanwhile(func() {}), lines(request("d", "1")))
+			lines("{}", request("a", "2"), request("b", "null"), request("c", strings.Repeat("1", 2000))), meanwhile(func() {}), lines(request("d", "1")))
 		if !strings.Contains(r.said, "line 3: failed: key-reused") || !strings.Contains(r.said, "--max-body") {
 			t.Error(r.said)
 		}
@@ -154,7 +155,9 @@ func TestSuccessMeansThatEveryRecordIsStoredNow(t *testing.T) {
 		r.run(true, "1 created", lines(ann))
 		id := r.outcomes[0].ID
 		r.run(false, "0 created, 1 already imported, 1 duplicate", lines(ann, ann))
+		r.Format = Export
 		r.run(false, "keep that resource", lines(`{"id":"`+id+`","data":`+ann+`}`))
+		r.Format = Documents
 		r.run(true, "Namespace: default", lines(ann))
 		r.run(true, "the input is empty", lines(""))
 		r.run(false, "1 duplicate", lines(twin))
@@ -224,6 +227,7 @@ func TestTheDeadlineIsThatOfTheShortestTTL(t *testing.T) {
 
 func TestAKeyThatTheLibraryRefusesFailsOnlyItsRecord(t *testing.T) {
 	withRig(t, func(t *testing.T, r *rig) {
+		r.Format, r.KeyPrefix = Bodies, ""
 		r.run(false, "1 created, 0 already imported, 0 duplicate, 1 failed", lines(`{"idempotencyKey":"user-<nil>","data":1}`, `{"idempotencyKey":"user-2","data":2}`))
 	})
 }
@@ -271,12 +275,15 @@ func TestAnImportStopsAtItsOwnCopies(t *testing.T) {
 	withRig(t, func(t *testing.T, r *rig) {
 		const export = `{"id":%q,"data":%s}`
 		r.run(true, "3 created", lines(`{"n":1}`, `{"n":2}`, `{"n":3}`))
+		r.Format = Export
 		r.run(false, "line 4 is a copy", &listing{rig: r, layout: export})
 		r.run(false, "line 7 is a copy", &listing{rig: r, layout: export})
 		r.run(true, "3 created, 6 already", &listing{rig: r, layout: export, pages: 19}) // a finished export
+		r.Format = Bodies
 		r.run(false, "line 13 is a copy", &listing{rig: r, layout: `{"idempotencyKey":%q,"data":%s}`})
+		r.Format = Documents
 		r.run(false, "line 25 is a copy", &listing{rig: r, layout: `{"id":%q,"user":%s}`})
-		r.KeyPrefix = "filtered:"
+		r.Format, r.KeyPrefix = Export, "filtered:"
 		r.run(false, "is a copy", &listing{rig: r, layout: export, drop: 49})
 	})
 }
@@ -290,80 +297,6 @@ func TestAnOutageEndsTheRunThoughThePipeIsOpen(t *testing.T) {
 		r.run(false, "Run the same command again", lines(`[{"n":1},`), meanwhile(r.server.Close), lines(`{"n":2},`), open)
 		if shown := terminal.String(); len(r.outcomes) != 1 || strings.Count(shown, "\r1 created") < 4 || !strings.HasSuffix(shown, "\x1b[K") {
 			t.Errorf("got %+v, and the progress %q", r.outcomes, shown)
-		}
-	})
-}
-
-func TestAWrapperIsRefusedInEveryLayoutUnlessTheFormatIsGiven(t *testing.T) {
-	withRig(t, func(t *testing.T, r *rig) {
-		for _, wrapper := range []string{`{"users":[{},{}],"total":2}`, `{"data":{"users":[{},{}]}}`, `{"age":{"0":3,"1":4},"city":{"0":"a","1":"b"}}`, `{"age":[3,4],"city":["a","b"]}`, `{"n":1e999,"ids":[0,1,2,3,4,5,6,7,8,9]}`} {
-			r.Format = Auto
-			for _, input := range []string{wrapper, indented(wrapper, " "), "[" + wrapper + "]"} {
-				if r.run(false, "seems to wrap the records", lines(input)); len(r.outcomes) != 0 {
-					t.Errorf("%s has the outcomes %+v", input, r.outcomes)
-				}
-			}
-			r.Format = Documents
-			r.run(true, "1 created", lines(wrapper))
-		}
-	})
-}
-
-func TestALongMapByIDIsRefusedWhereverItIs(t *testing.T) {
-	var users []string
-	for i := range longList {
-		users = append(users, fmt.Sprintf(`"u%d":{"age":%[1]d}`, i))
-	}
-	byID := strings.Join(users, ",")
-	withRig(t, func(t *testing.T, r *rig) {
-		r.run(false, "seems to wrap the records", lines(`{"version":1,`+byID+`}`))
-		r.run(false, "seems to wrap the records", lines(`{"red":{`+byID+`},"blue":{`+strings.ReplaceAll(byID, `"u`, `"v`)+`}}`))
-		r.run(true, "1 created", lines(`{"name":"Ann","billing":{"city":"Oslo"},"shipping":{"city":"Bergen"}}`))
-	})
-}
-
-func TestPagesAreRefusedUnlessTheFormatIsGiven(t *testing.T) {
-	const page, warning = "seems to wrap the records", "counts as ONE record"
-	list := func(n int, item string) string { return "[" + strings.Repeat(item+",", n-1) + item + "]" }
-	lists := func(sizes ...int) (input string) {
-		for i, n := range sizes {
-			input += fmt.Sprintf(`{"n":"%d of %v","items":%s}`+"\n", i, sizes, list(n, "{}"))
-		}
-		return input
-	}
-	withRig(t, func(t *testing.T, r *rig) {
-		for _, c := range []struct {
-			format      Format
-			input, want string
-		}{
-			{Documents, `{"name":"a"}`, ""},
-			{Documents, lists(10), page},
-			{Documents, lists(10, 3), page},
-			{Documents, lists(10, 10, 3), page},
-			{Documents, lists(50, 3, 20, 1), page},
-			{Documents, lists(10, 2, 1), warning},
-			{Documents, lists(12, 9, 1, 30, 2), warning},
-			{Documents, lists(9, 10, 10), ""},
-			{Documents, `{"order":1,"items":[{},{}]}` + "\n" + `{"order":2,"items":[{}]}`, ""},
-			{Export, `{"id":"019b7a3c-1f00-7000-8000-000000000001","data":{"name":"a"}}`, ""},
-			{Export, `[{"id":"019b7a3c-1f00-7000-8000-000000000002","data":{"items":` + list(12, "{}") + `}},{"id":"019b7a3c-1f00-7000-8000-000000000003","data":1}]`, ""},
-			{Export, `{"id":"019b7a3c-1f00-7000-8000-000000000004","data":` + list(12, "{}") + `,"namespace":"shop"}`, ""},
-			{Bodies, `{"idempotencyKey":"order-1","data":{"items":` + list(12, "{}") + `}}`, ""},
-			{Documents, `[{"id":1,"hits":{"hits":` + list(10, `{"a":[1]}`) + `}},{}]`, page},
-			{Documents, `[{"items":` + list(9, "{}") + `,"taxes":` + list(9, "{}") + `},{}]`, ""},
-			{Documents, `[{"numbers":` + list(20, "1") + `,"text":"` + list(20, "{}") + `"},{}]`, ""},
-			{Documents, `[{"a":1,"b":2,"c":3,"d":4,"e":5,"f":{}},{}]`, ""},
-		} {
-			r.Format = Auto
-			r.run(c.want != page, c.want, lines(c.input))
-			stored := len(r.outcomes)
-			if (stored == 0) != (c.want == page) || strings.Contains(r.said, "Warning") != (c.want == warning) {
-				t.Errorf("%s has the outcomes %+v, and gets: %s", c.input, r.outcomes, r.said)
-			}
-			r.Format = c.format // it gives the same keys
-			if r.run(true, fmt.Sprintf(", %d already imported", stored), lines(c.input)); strings.Contains(r.said, "Warning") {
-				t.Errorf("with --format %s, %s gets: %s", c.format, c.input, r.said)
-			}
 		}
 	})
 }
@@ -418,40 +351,11 @@ func TestASignalOrALostOutputIsNoSuccess(t *testing.T) {
 	})
 }
 
-func TestAnAmbiguousInputIsRefusedOnce(t *testing.T) {
-	withRig(t, func(t *testing.T, r *rig) {
-		for _, fingerprint := range []string{`"f"`, `""`, `null`, `7`, `{}`} {
-			first, second := `{"idempotencyKey":"a","data":1,"fingerprint":`+fingerprint+`}`, `{"idempotencyKey":"b","data":2}`
-			for _, input := range []io.Reader{lines(first, second, first), lines("[", first, ",", second, "]"), lines("{", first[1:], second)} {
-				r.run(false, "nothing was imported", input)
-				if strings.Count(r.said, "--format bodies") != 1 || len(r.outcomes) != 0 {
-					t.Errorf("%s has the outcomes %+v, and the messages:\n%s", fingerprint, r.outcomes, r.said)
-				}
-			}
-		}
-	})
-}
-
-func TestRowsWithTheFieldsOfAnExportNeedAFormat(t *testing.T) {
-	withRig(t, func(t *testing.T, r *rig) {
-		for _, row := range []string{
-			`{"id":"cus_1","data":{"seats":1}}`, `{"id":"cus_2","data":1,"namespace":"shop"}`, `{"id":"3f2b8c1e-5d4a-4e6f-9a7b-0c1d2e3f4a5b","data":[{},{}]}`,
-		} {
-			r.Format = Auto
-			if r.run(false, "nothing was imported from line 1 on", lines(row, row)); strings.Count(r.said, "--format documents") != 1 || len(r.outcomes) != 0 {
-				t.Errorf("%s has the outcomes %+v, and the messages:\n%s", row, r.outcomes, r.said)
-			}
-			for _, r.Format = range []Format{Export, Documents} {
-				r.run(true, "1 created", lines(row))
-			}
-		}
-	})
-}
-
 func TestTheMessagesHintAtAnotherFormatOnce(t *testing.T) {
 	withRig(t, func(t *testing.T, r *rig) {
 		const hint = "--format documents"
-		for _, record := range []string{`7`, `{"id":7,"data":1}`, `{"idempotencyKey":7,"data":1}`} {
+		for format, record := range map[Format]string{Unstated: `7`, Export: `{"id":7,"data":1}`, Bodies: `{"idempotencyKey":7,"data":1}`} {
+			r.Format = format
 			r.run(false, "line 3: failed: ", lines(record, record, record))
 			if strings.Count(r.said, hint) != 1 || !strings.Contains(r.outcomes[2].Error, hint) {
 				t.Errorf("%s has the outcomes %+v, and the messages:\n%s", record, r.outcomes, r.said)
@@ -470,7 +374,7 @@ func TestAdviceNamesTheSectionWithTheConversions(t *testing.T) {
 
 func TestAFingerprintIsReadAsTheNodeReadsIt(t *testing.T) {
 	withRig(t, func(t *testing.T, r *rig) {
-		r.Format = Bodies
+		r.Format, r.KeyPrefix = Bodies, ""
 		for i, c := range []struct{ fingerprint, message string }{
 			{` "f"`, "1 already imported"},
 			{`""`, "1 already imported"},

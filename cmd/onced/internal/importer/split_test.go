@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"compress/gzip"
 	"encoding/json"
-	"fmt"
+	"errors"
 	"io"
 	"slices"
 	"strings"
@@ -14,6 +14,8 @@ import (
 	"golang.org/x/text/encoding"
 	"golang.org/x/text/encoding/unicode"
 	"pgregory.net/rapid"
+
+	"github.com/onced/onced/internal/limits"
 )
 
 var packer, _ = gzip.NewWriterLevel(nil, gzip.BestSpeed) // a new one takes 1 MiB
@@ -34,8 +36,8 @@ func pipe(text string) io.Reader { return iotest.OneByteReader(strings.NewReader
 
 // keysOf returns the keys of the valid records, and the number of the others.
 func keysOf(input io.Reader) (keys []string, failed int, err error) {
-	p := parser{format: Auto}
-	err = split(input, Auto, func(_ Position, text []byte) error {
+	var p parser
+	err = split(input, func(_ Position, text []byte, _ func() bool) error {
 		if r, err := p.parse(text); err == nil {
 			keys = append(keys, r.key)
 		} else {
@@ -57,12 +59,11 @@ func anyValue(depth int) *rapid.Generator[any] {
 	return rapid.OneOf(rapid.SliceOfN(inner, 0, 3).AsAny(), rapid.MapOfN(anyText, inner, 0, 3).AsAny(), scalar)
 }
 
-// drawRecords returns records of one format, each on one line, and the key that each has by itself.
+// drawRecords returns records, each on one line, and the key that each has by itself.
 func drawRecords(t *rapid.T) (records, keys []string) {
-	field := rapid.SampledFrom([]string{"id", "idempotencyKey", "name"}).Draw(t, "field")
 	for i, data := range rapid.SliceOfN(anyValue(3), 3, 5).Draw(t, "data") {
-		text, _ := json.Marshal(map[string]any{field: fmt.Sprintf("019b7a3c-1f00-7000-8000-%012d", i), "data": data})
-		r, err := (&parser{format: Auto}).parse(text)
+		text, _ := json.Marshal(map[string]any{"n": i, "data": data})
+		r, err := new(parser).parse(text)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -105,13 +106,12 @@ func TestEachLayoutAndEncodingGivesTheSameKeys(t *testing.T) {
 	})
 }
 
-// A record that ends where a value may follow takes the next line with it, which could be that value.
-func TestATruncatedRecordStoresNoPieceAndStopsNoOther(t *testing.T) {
+func TestATruncatedRecordEndsTheRunAndStoresNoPiece(t *testing.T) {
 	rapid.Check(t, func(t *rapid.T) {
 		records, keys := drawRecords(t)
 		i := rapid.IntRange(0, len(records)-1).Draw(t, "record")
 		whole := records[i]
-		if i > 0 && rapid.Bool().Draw(t, "spans lines") {
+		if rapid.Bool().Draw(t, "spans lines") {
 			whole = indented(whole, rapid.SampledFrom([]string{"", " "}).Draw(t, "indent"))
 		}
 		for length := 1; length < len(whole); length++ {
@@ -119,12 +119,8 @@ func TestATruncatedRecordStoresNoPieceAndStopsNoOther(t *testing.T) {
 				continue // the other places are much alike
 			}
 			records[i] = whole[:length]
-			next := i + 1
-			if left := strings.TrimRight(records[i], " \n"); strings.ContainsAny(left[len(left)-1:], "[,:") {
-				next = min(i+2, len(keys))
-			}
-			text, want := strings.Join(records, "\n"), slices.Concat(keys[:i], keys[next:])
-			if got, failed, err := keysOf(strings.NewReader(text)); err != nil || failed == 0 || !slices.Equal(got, want) {
+			text, want := strings.Join(records, "\n"), keys[:i]
+			if got, failed, err := keysOf(strings.NewReader(text)); err == nil || failed > 0 || !slices.Equal(got, want) {
 				t.Fatalf("%s\ngot  %v, %d failed, %v\nwant %v", text, got, failed, err, want)
 			}
 		}
@@ -178,10 +174,36 @@ func TestTheLimitOfARecordHoldsForWhatIsUnpacked(t *testing.T) {
 	}
 }
 
+func TestRecordsOfAnySizeKeepTheirTextAndLine(t *testing.T) {
+	var records []string
+	for _, size := range []int{0, 4086, 4087, 4088, 1, bufferSize, 2, limits.MaxBody - 9, 3} {
+		records = append(records, "{\"a\":\n\""+strings.Repeat("x", size)+"\"}")
+	}
+	n := 0
+	err := split(strings.NewReader(strings.Join(records, "\n")), func(at Position, text []byte, _ func() bool) error {
+		if at.Line != 2*n+1 || string(text) != records[n] {
+			t.Errorf("record %d is at %v, and has %d bytes", n, at, len(text))
+		}
+		n++
+		return nil
+	})
+	if err != nil || n != len(records) {
+		t.Errorf("got %d records, %v", n, err)
+	}
+}
+
+func TestAReadErrorIsNoEndOfTheInput(t *testing.T) {
+	for _, text := range []string{"", "{}", "{}\n", "{}\n{", "[", "[{}", "[{},", "[{}]"} {
+		if _, _, err := keysOf(io.MultiReader(pipe(text), iotest.ErrReader(io.ErrClosedPipe))); !errors.Is(err, io.ErrClosedPipe) {
+			t.Errorf("%q gets %v", text, err)
+		}
+	}
+}
+
 func TestAWholeRecordWaitsForNoFurtherInput(t *testing.T) {
 	for _, text := range []string{"{}\n", "{\n \"a\": 1\n}\n", "[{},"} {
 		rest := strings.NewReader("{}")
-		err := split(io.MultiReader(pipe(text), rest), Auto, func(Position, []byte) error { return io.ErrClosedPipe })
+		err := split(io.MultiReader(pipe(text), rest), func(Position, []byte, func() bool) error { return io.ErrClosedPipe })
 		if err != io.ErrClosedPipe || rest.Len() < 2 {
 			t.Errorf("%q gets %v, with %d bytes left", text, err, rest.Len())
 		}
