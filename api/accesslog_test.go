@@ -111,7 +111,7 @@ func TestTheAccessLogHasTheOutcomesOfAGatewaysCommands(t *testing.T) {
 
 func TestTheAccessLogHasNoToken(t *testing.T) {
 	s, logged := newLoggedService(t, func(c *Config) { c.Closed, c.IsOperator = true, isFile })
-	shop := s.as(operatorSecret, "POST", "/v1/tokens", `{"name":"shop"}`).secret(201)
+	shop := s.as(operatorSecret, "POST", "/v1/tokens", `{"name":"shop","namespace":"shop"}`).secret(201)
 	s.as(operatorSecret, "DELETE", "/v1/tokens/"+shop, "").wants(404)
 	s.as(shop, "POST", "/v1/keys/private/claim", "").wants(201)
 	s.as(shop+"x", "POST", "/v1/keys/private/claim", "").wants(401)

@@ -40,7 +40,7 @@ func newAuditedService(t *testing.T) (*service, func() []map[string]any) {
 
 func TestTheAuditLogSaysWhoDidWhat(t *testing.T) {
 	s, audit := newAuditedService(t)
-	shop := s.as(operatorSecret, "POST", "/v1/tokens", `{"name":"shop"}`).secret(201)
+	shop := s.as(operatorSecret, "POST", "/v1/tokens", `{"name":"shop","namespace":"shop"}`).secret(201)
 	audit()
 	s.as(shop, "POST", "/v1/keys/secret/claim", "").wants(201)
 	s.as(shop, "GET", "/v1/keys?prefix=secret", "").wants(200)
@@ -53,7 +53,7 @@ func TestTheAuditLogSaysWhoDidWhat(t *testing.T) {
 		secret, method, path, body   string
 		token, route, target, status any
 	}{
-		{operatorSecret, "POST", "/v1/tokens", `{"name":"bank"}`, "operator", "/v1/tokens", "bank", 201.0},
+		{operatorSecret, "POST", "/v1/tokens", `{"name":"bank","namespace":"bank"}`, "operator", "/v1/tokens", "bank", 201.0},
 		{operatorSecret, "POST", "/v1/tokens/bank/rotate", ``, "operator", "/v1/tokens/{name}/rotate", "bank", 200.0},
 		{operatorSecret, "DELETE", "/v1/tokens/" + shop, ``, "operator", "/v1/tokens/{name}", "", 404.0},
 		{operatorSecret, "GET", "/v1/keys/secret?namespace=shop", ``, "operator", "/v1/keys/{key}", fsm.Key{Namespace: "shop", Key: "secret"}.Hash(), 200.0},
@@ -109,7 +109,7 @@ func TestMetricsAreOpenIfAskedFor(t *testing.T) {
 
 func TestANamespaceHasAsManyClaimsInFlightAsItMay(t *testing.T) {
 	s := newService(t, func(c *Config) { c.MaxInFlightPerNamespace = 1 })
-	token := s.send("POST", "/v1/tokens", `{"name":"shop"}`).secret(201)
+	token := s.send("POST", "/v1/tokens", `{"name":"shop","namespace":"shop"}`).secret(201)
 	inside := false
 	s.node.inBegin = func() {
 		if inside {

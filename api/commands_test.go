@@ -147,7 +147,7 @@ func TestAGatewayListsBlockedKeysOfAllNamespaces(t *testing.T) {
 func TestWhatAGatewaysTokenMayDo(t *testing.T) {
 	s := newClosedService(t)
 	made := func(body string) string { return s.as(operatorSecret, "POST", "/v1/tokens", body).secret(201) }
-	gateway, shop := made(`{"name":"beside","role":"gateway"}`), made(`{"name":"shop"}`)
+	gateway, shop := made(`{"name":"beside","role":"gateway"}`), made(`{"name":"shop","namespace":"shop"}`)
 	s.command(gatewayClaim(), "Authorization", "Bearer "+gateway).outcome(fsm.Code_GRANTED)
 	s.command(gatewayClaim(), "Authorization", "Bearer "+shop).wantsProblem(403, "forbidden")
 	eachCall(func(name, path string, m method) {

@@ -107,7 +107,7 @@ func TestOpenAPIDefaultsAreAccepted(t *testing.T) {
 			t.Run(operation.OperationID, func(t *testing.T) {
 				s := newService(t, withUnique("email"))
 				s.send("POST", "/v1/keys/k/cancel", "").wants(200)
-				s.send("POST", "/v1/tokens", `{"name":"t"}`).wants(201)
+				s.send("POST", "/v1/tokens", `{"name":"t","namespace":"t"}`).wants(201)
 				maps.Copy(fields, required[operation.OperationID])
 				var body []byte
 				if len(fields) > 0 {

@@ -50,7 +50,7 @@ func TestAnOperatorDeletesATenantsResourceByItsNamespace(t *testing.T) {
 	s := newService(t)
 	s.store("?namespace=bank", "1")
 	path := "/resources/" + s.store("?namespace=shop", "1")
-	shop, bank := s.send("POST", "/v1/tokens", `{"name":"shop"}`).secret(201), s.send("POST", "/v1/tokens", `{"name":"bank"}`).secret(201)
+	shop, bank := s.send("POST", "/v1/tokens", `{"name":"shop","namespace":"shop"}`).secret(201), s.send("POST", "/v1/tokens", `{"name":"bank","namespace":"bank"}`).secret(201)
 	s.as(bank, "DELETE", path, "").wants(204) // as for any unknown id
 	s.send("DELETE", path, "").wantsDetail(400, "bad-request", `"shop"`)
 	s.send("DELETE", path+"?namespace=shpo", "").wantsDetail(400, "bad-request", `"shop"`)

@@ -68,7 +68,7 @@ func TestOnlyAnOperatorListsTheResourcesOfAllNamespaces(t *testing.T) {
 	}
 	s.send("GET", "/resources?all_namespaces=true&after=an-id", "").wantsProblem(400, "bad-request")
 	s.send("GET", "/resources?all_namespaces=true&namespace=a", "").wantsProblem(400, "bad-request")
-	shop := s.send("POST", "/v1/tokens", `{"name":"shop"}`).secret(201)
+	shop := s.send("POST", "/v1/tokens", `{"name":"shop","namespace":"shop"}`).secret(201)
 	s.as(shop, "GET", "/resources?all_namespaces=true", "").wantsProblem(403, "forbidden")
 }
 

@@ -4,6 +4,8 @@ import (
 	"crypto/rand"
 	"fmt"
 	"net/http"
+	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -98,6 +100,7 @@ func (s *server) createToken(x *exchange) error {
 		f.fail(err)
 		service = &text
 	}
+	hasNamespace := f.sent["namespace"] != nil
 	c := &fsm.Command{Kind: fsm.Kind_CREATE_TOKEN, Ttl: f.duration("expires", time.Minute, 10*365*24*time.Hour, 0), Token: &fsm.Token{
 		Id: strings.ToLower(rand.Text()[:12]), Name: name, Role: fsm.Role(fsm.Role_value[strings.ToUpper(role)]), Namespace: f.text("namespace", name),
 	}}
@@ -121,11 +124,31 @@ func (s *server) createToken(x *exchange) error {
 	default:
 		c.Token.Service = *service
 	}
+	if !hasNamespace && c.Token.Role == Client {
+		return s.missingNamespace(name)
+	}
 	if err := checkNamespace(c.Token.Namespace); err != nil {
 		return err
 	}
 	x.target = name
 	return s.issueSecret(x, http.StatusCreated, c)
+}
+
+// missingNamespace refuses a client's token without a namespace. Only the operator knows whether its application has keys already.
+func (s *server) missingNamespace(name string) error {
+	const maxListed = 20
+	inUse := []string{strconv.Quote(protocol.DefaultNamespace)}
+	for _, token := range s.cluster.Tokens() {
+		if quoted := strconv.Quote(token.Namespace); token.Role == Client && !slices.Contains(inUse, quoted) {
+			inUse = append(inUse, quoted)
+		}
+	}
+	if len(inUse) > maxListed {
+		inUse = append(inUse[:maxListed], "and others (see `onced token list`)")
+	}
+	return wrong("namespace", fmt.Sprintf("a client token needs one, because an application's retries run again if its namespace changes. "+
+		"For a new application, pass --namespace %s. For one that has run without a token, pass --namespace default. "+
+		"To replace a token, pass its namespace, which is its name if it was created without one. In use: %s", name, strings.Join(inUse, ", ")))
 }
 
 func (s *server) rotateToken(x *exchange) error {

@@ -38,7 +38,7 @@ func isFile(_ *tls.ConnectionState, secret string) bool { return secret == opera
 
 func TestTheListSaysWhetherATokenIsStillNeeded(t *testing.T) {
 	s := newClosedService(t)
-	s.as(operatorSecret, "POST", "/v1/tokens", `{"name":"shop"}`).wants(201)
+	s.as(operatorSecret, "POST", "/v1/tokens", `{"name":"shop","namespace":"shop"}`).wants(201)
 	s.as(operatorSecret, "POST", "/v1/tokens/shop/rotate", `{"overlap":"1h"}`).wants(200)
 	s.as(operatorSecret, "POST", "/v1/tokens/shop/rotate", `{"overlap":"1m"}`).wants(200)
 	s.node.uses = cluster.TokenUses{Since: startTime - 1000, Last: map[string]int64{s.node.Tokens()[0].Id: startTime + 500}}
@@ -56,8 +56,8 @@ func TestTheListSaysWhetherATokenIsStillNeeded(t *testing.T) {
 
 func TestATokenIsCreatedRotatedAndRevoked(t *testing.T) {
 	s := newClosedService(t)
-	shop := s.as(operatorSecret, "POST", "/v1/tokens", `{"name":"shop","expires":"1h"}`).secret(201)
-	s.as(operatorSecret, "POST", "/v1/tokens", `{"name":"shop"}`).wantsProblem(409, "conflict")
+	shop := s.as(operatorSecret, "POST", "/v1/tokens", `{"name":"shop","namespace":"shop","expires":"1h"}`).secret(201)
+	s.as(operatorSecret, "POST", "/v1/tokens", `{"name":"shop","namespace":"shop"}`).wantsProblem(409, "conflict")
 	s.as(shop, "POST", "/v1/keys/k/claim", "").wants(201)
 	rotated := s.as(operatorSecret, "POST", "/v1/tokens/shop/rotate", `{"overlap":"1m"}`).secret(200)
 	s.as(rotated, "POST", "/v1/keys/k/complete", `{"fence":1,"response":{"status":200,"body":"done"}}`).wants(200)
@@ -74,7 +74,7 @@ func TestATokenIsCreatedRotatedAndRevoked(t *testing.T) {
 	s.as(rotated, "GET", "/v1/keys/k", "").wantsProblem(401, "unauthenticated")
 	s.as(operatorSecret, "DELETE", "/v1/tokens/shop", "").wantsProblem(404, "not-found")
 	s.as(operatorSecret, "POST", "/v1/tokens/shop/rotate", "").wantsProblem(404, "not-found")
-	brief := s.as(operatorSecret, "POST", "/v1/tokens", `{"name":"brief","expires":"1m"}`).secret(201)
+	brief := s.as(operatorSecret, "POST", "/v1/tokens", `{"name":"brief","namespace":"brief","expires":"1m"}`).secret(201)
 	s.node.advance(time.Minute)
 	s.as(brief, "GET", "/v1/keys", "").wantsProblem(401, "unauthenticated")
 	if strings.Contains(s.log.String(), "onced_") {
@@ -85,7 +85,7 @@ func TestATokenIsCreatedRotatedAndRevoked(t *testing.T) {
 func TestATokenIsWhatItsRoleMayDo(t *testing.T) {
 	s := newClosedService(t)
 	made := func(body string) string { return s.as(operatorSecret, "POST", "/v1/tokens", body).secret(201) }
-	shop, bank := made(`{"name":"shop"}`), made(`{"name":"bank","role":"client"}`)
+	shop, bank := made(`{"name":"shop","namespace":"shop"}`), made(`{"name":"bank","namespace":"bank","role":"client"}`)
 	till := made(`{"name":"till","namespace":"shop"}`)
 	admin, monitor := made(`{"name":"admin","role":"operator"}`), made(`{"name":"prometheus","role":"monitor"}`)
 	s.as(shop, "POST", "/v1/keys/k/claim", "").wants(201)
@@ -109,6 +109,19 @@ func TestATokenIsWhatItsRoleMayDo(t *testing.T) {
 	}
 	if got := s.as(bank, "GET", "/v1/keys", "").wants(200).body; got != `{"keys":[]}` {
 		t.Errorf("another tenant sees %s", got)
+	}
+}
+
+func TestAClientTokenNeedsANamespace(t *testing.T) {
+	s := newClosedService(t)
+	for _, body := range []string{`{"name":"a","namespace":"shop"}`, `{"name":"b","namespace":"shop"}`, `{"name":"prometheus","role":"monitor"}`} {
+		s.as(operatorSecret, "POST", "/v1/tokens", body).wants(201)
+	}
+	for _, body := range []string{`{"name":"till"}`, `{"name":"till","role":"client"}`} {
+		detail := s.as(operatorSecret, "POST", "/v1/tokens", body).wantsProblem(400, "bad-request")["detail"].(string)
+		if !strings.Contains(detail, "--namespace till") || !strings.HasSuffix(detail, `: "default", "shop"`) || len(s.node.Tokens()) != 3 {
+			t.Errorf("%s: %s", body, detail)
+		}
 	}
 }
 

@@ -697,7 +697,7 @@ func testNoLeader(t *testing.T, c *cluster, languages []language) {
 // one.
 func testCredentials(t *testing.T, c *cluster, languages []language) {
 	for _, l := range languages {
-		secret, err := c.onced("token", "create", l.name)
+		secret, err := c.onced("token", "create", l.name, "--namespace", l.name)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -82,7 +82,7 @@ func TestAnUnsetVariableDestroysNothing(t *testing.T) {
 	c.block("blocked", "/charges")
 	c.mustCreate(0, "done", `1`)
 	c.must("key", "claim", "running", "--lease", "1h")
-	c.must("token", "create", "shop")
+	c.must("token", "create", "shop", "--namespace", "shop")
 	state := func() string { return c.call(0, "GET", "/v1/keys", "").body + c.call(0, "GET", "/v1/tokens", "").body }
 	before := state()
 	const many = "key resolve-many --retry --yes "
@@ -95,7 +95,7 @@ func TestAnUnsetVariableDestroysNothing(t *testing.T) {
 		"key erase $X", "key erase done --namespace $X", "key erase done --fence $X",
 		"key cancel $X --namespace default", "key cancel new --namespace $X", "key release running --fence $X", "key fail running --fence $X",
 		"node remove $X", "token revoke $X", "token rotate $X", "token rotate shop --overlap $X",
-		"token create all --role gateway --service $X", "token create all --namespace $X", "token create all --expires $X", "token create all --role $X",
+		"token create all --role gateway --service $X", "token create all --namespace $X", "token create all --namespace all --expires $X", "token create all --namespace all --role $X",
 		"backup $X --force", "backup DIR/backup --force --data-dir $X",
 	} {
 		args := strings.Fields(line + " --addr " + c.nodes[0].HTTP)

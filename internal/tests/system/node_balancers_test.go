@@ -260,7 +260,7 @@ func TestALoadBalancerTakesAnyCallPastNodesThatRefuseConnections(t *testing.T) {
 	eachNodeBalancer(t, func(t *testing.T, balance nodeBalancer) {
 		node := startProcesses(t, 1).nodes[0].HTTP
 		c := plainClient{addr: balance(t, []string{loopback.Refusing(t), loopback.Refusing(t), node}, "")}
-		mustRun(t, "token", "create", "shop", "--addr", c.addr)
+		mustRun(t, "token", "create", "shop", "--namespace", "shop", "--addr", c.addr)
 	})
 }
 
@@ -273,7 +273,7 @@ func TestALoadBalancerVerifiesTheCertificatesOfNodes(t *testing.T) {
 		nodes.speakTLS(own)
 		nodes.start(0)
 		nodes.awaitReady()
-		token := "Bearer " + strings.TrimSpace(nodes.must("token", "create", "shop", "--tls", own))
+		token := "Bearer " + strings.TrimSpace(nodes.must("token", "create", "shop", "--namespace", "shop", "--tls", own))
 		for file, want := range map[string]int{own: 201, other: 503} {
 			ca := writeFile(t, string(authorities(t, file).Trusted()))
 			c := plainClient{addr: balance(t, slices.Repeat([]string{nodes.nodes[0].HTTP}, 3), ca)}
