@@ -119,14 +119,14 @@ func UniqueOf(field string, value jsontext.Value) (*fsm.Unique, error) {
 	return &fsm.Unique{Field: field, Value: sum[:]}, err
 }
 
-// StoredUniques returns the values of a stored resource in one field, or fsm.ErrTooManyValues if no build indexes so many.
-func StoredUniques(r *fsm.Resource, field string) (uniques []*fsm.Unique, _ error) {
+// StoredUniques returns the values of a stored resource in these fields, or fsm.ErrTooManyValues if no build indexes so many.
+func StoredUniques(r *fsm.Resource, fields ...string) (uniques []*fsm.Unique, _ error) {
 	body, err := r.Plain()
 	if err != nil {
 		return nil, err
 	}
 	err = jsonbody.EachAt(body, protocol.ResourceData, func(data jsontext.Value) (err error) {
-		uniques, err = UniquesOf(data, []string{field}, fsm.MaxIndexedValues)
+		uniques, err = UniquesOf(data, fields, fsm.MaxIndexedValues)
 		return err
 	})
 	return uniques, err

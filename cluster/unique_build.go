@@ -39,7 +39,7 @@ func (d *duties) keepIndexing(ctx context.Context) {
 // step commits the next step of a field, and reports whether it was applied.
 func (d *duties) step(ctx context.Context, field string) bool {
 	c, err := d.state.Read(func(m *fsm.Machine) (*fsm.Command, error) {
-		return m.NextUniqueStep(field, fsm.StepReader{Size: d.cfg.UniqueStep, TimeIsUp: newStepTimer(), ValuesOf: StoredUniques})
+		return m.NextUniqueStep(field, fsm.StepReader{Size: d.cfg.UniqueStep, TimeIsUp: newStepTimer(), ValuesOf: d.valuesToIndex})
 	})
 	if err != nil {
 		if _, ok := d.indexingLogs.Allow(time.Now()); ok {
@@ -55,6 +55,16 @@ func (d *duties) step(ctx context.Context, field string) bool {
 	}
 	d.logStep(field)
 	return true
+}
+
+// valuesToIndex returns the values of a resource in one field. If they are more than a create may have, the limit applies
+// to all fields together, because a delete removes all values in one log entry: 200,000 would stall every node for seconds.
+func (d *duties) valuesToIndex(r *fsm.Resource, field string) ([]*fsm.Unique, error) {
+	uniques, err := StoredUniques(r, field)
+	if len(uniques) > fsm.MaxUniques {
+		_, err = StoredUniques(r, UniqueFields{Meta: d.state.Meta()}.Names()...)
+	}
+	return uniques, err
 }
 
 // newStepTimer returns the TimeIsUp of one step. Its time starts after the first resource, because opening the

@@ -248,3 +248,21 @@ func TestNodesThatDifferOnlyInTheirUniqueFlagHaveTheSameSettings(t *testing.T) {
 		}
 	})
 }
+
+func TestTheLimitOfABuildIsForAllFieldsTogether(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		c := startCluster(t, 1, func(*Config) {})
+		numbers := make([]string, fsm.MaxIndexedValues/2+1)
+		for n := range numbers {
+			numbers[n] = fmt.Sprint(n)
+		}
+		c.storeData(0, "r1", fmt.Sprintf(`{"a":[%s],"b":[%[1]s],"c":1}`, strings.Join(numbers, ",")))
+		c.addUnique("a.*")
+		c.awaitField("a.*", "complete", isComplete)
+		c.addUnique("b.*")
+		c.awaitField("b.*", "stuck", (*fsm.UniqueField).GetStuck)
+		c.addUnique("c")
+		c.awaitField("c", "complete", isComplete)
+	})
+}

@@ -14,7 +14,7 @@ import (
 // sends it as INDEX_UNIQUE, which every node applies (applyStep). The cursor is part of the state. So the work continues
 // after an election, a restart or a restore, and a step that arrives twice or late changes nothing.
 
-// MaxIndexedValues is how many values a stored resource may have in a field that is added later. They must fit into one step.
+// MaxIndexedValues is how many values a stored resource may have in the fields that are added later. They must fit into one step, and one delete.
 const MaxIndexedValues = 10_000
 
 // ErrTooManyValues says that a resource has more values in its unique fields than the caller allows.

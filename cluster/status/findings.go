@@ -272,7 +272,7 @@ func BuildFindings(f UniqueField, s Cluster) []Finding {
 	case f.State != UniqueBuilding && f.State != UniqueChecking:
 	case f.StuckAt != nil:
 		return finding(Notice, build+" is stuck at the resource "+f.StuckAt.ID,
-			"That resource, in the namespace %q, has more than %d values. Delete it, or remove the field.", f.StuckAt.Namespace, fsm.MaxIndexedValues)
+			"That resource, in the namespace %q, has more than %d values in the unique fields. Delete it, or remove the field.", f.StuckAt.Namespace, fsm.MaxIndexedValues)
 	case s.count(func(n Node) bool { return n.ID == s.Leader && n.full() }) > 0:
 		return finding(Notice, build+" waits", "The store has reached --max-store. The build continues once there is space.")
 	}
