@@ -12,7 +12,7 @@ import (
 )
 
 // version is the release that is built from this source.
-const version = "0.19.0"
+const version = "0.20.0"
 
 // commit is set by scripts/release, which builds outside of a repository.
 var commit string

@@ -14,7 +14,7 @@ metadata:
     app.kubernetes.io/name: "onced"
     app.kubernetes.io/instance: "onced"
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.19.0"
+    app.kubernetes.io/version: "0.20.0"
 spec: {maxUnavailable: 1, selector: {matchLabels: {app: onced}}}
 ---
 apiVersion: v1
@@ -26,7 +26,7 @@ metadata:
     app.kubernetes.io/name: "onced"
     app.kubernetes.io/instance: "onced"
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.19.0"
+    app.kubernetes.io/version: "0.20.0"
 spec:
   clusterIP: None
   # A pod is ready only once it has found the others. Without a quorum none is, though all still replay responses.
@@ -43,8 +43,8 @@ metadata:
     app.kubernetes.io/name: "onced"
     app.kubernetes.io/instance: "onced"
     app.kubernetes.io/component: node
-    app.kubernetes.io/version: "0.19.0"
-  annotations: {onced/pods: "8bc8a62b41767aa45f070b11bc72472c7b17240bca3d08ab559fc125ec5c34ec"} # shows the chart whether an upgrade replaces pods
+    app.kubernetes.io/version: "0.20.0"
+  annotations: {onced/pods: "6cf6eee00cfe0e83cc93a421ccfbdeb0a9af3af99b19c200600b0bb62a561fd8"} # shows the chart whether an upgrade replaces pods
 spec:
   serviceName: onced-peers
   replicas: 3
@@ -74,7 +74,7 @@ spec:
         - {topologyKey: topology.kubernetes.io/zone, maxSkew: 1, whenUnsatisfiable: ScheduleAnyway, labelSelector: {matchLabels: {app: onced}}}
       containers:
         - name: onced
-          image: registry.example/onced:0.19.0
+          image: registry.example/onced:0.20.0
           securityContext: {runAsUser: 65532, runAsGroup: 65532, readOnlyRootFilesystem: true, allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           env:
             - {name: ONCED_NODE_ID, valueFrom: {fieldRef: {fieldPath: metadata.name}}}

@@ -40,7 +40,7 @@ spec:
     - {topologyKey: topology.kubernetes.io/zone, maxSkew: 1, whenUnsatisfiable: ScheduleAnyway, labelSelector: {matchLabels: {app: onced-restore}}}
   containers:
     - name: restore
-      image: registry.example/onced:0.19.0
+      image: registry.example/onced:0.20.0
       securityContext: {runAsUser: 65532, runAsGroup: 65532, readOnlyRootFilesystem: true, allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
       args: [restore, "-", --node-id, onced-0, --data-dir, /data]
       stdin: true
@@ -78,7 +78,7 @@ spec:
     - {topologyKey: topology.kubernetes.io/zone, maxSkew: 1, whenUnsatisfiable: ScheduleAnyway, labelSelector: {matchLabels: {app: onced-restore}}}
   containers:
     - name: restore
-      image: registry.example/onced:0.19.0
+      image: registry.example/onced:0.20.0
       securityContext: {runAsUser: 65532, runAsGroup: 65532, readOnlyRootFilesystem: true, allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
       args: [restore, "-", --node-id, onced-1, --data-dir, /data]
       stdin: true
@@ -116,7 +116,7 @@ spec:
     - {topologyKey: topology.kubernetes.io/zone, maxSkew: 1, whenUnsatisfiable: ScheduleAnyway, labelSelector: {matchLabels: {app: onced-restore}}}
   containers:
     - name: restore
-      image: registry.example/onced:0.19.0
+      image: registry.example/onced:0.20.0
       securityContext: {runAsUser: 65532, runAsGroup: 65532, readOnlyRootFilesystem: true, allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
       args: [restore, "-", --node-id, onced-2, --data-dir, /data]
       stdin: true

@@ -15,7 +15,7 @@ metadata:
     app.kubernetes.io/name: "onced"
     app.kubernetes.io/instance: "onced"
     app.kubernetes.io/component: gateway
-    app.kubernetes.io/version: "0.19.0"
+    app.kubernetes.io/version: "0.20.0"
 spec:
   selector: {app: payments}
   ports: [{name: http, port: 80, targetPort: gateway}]
@@ -29,7 +29,7 @@ metadata:
     app.kubernetes.io/name: "onced"
     app.kubernetes.io/instance: "onced"
     app.kubernetes.io/component: gateway
-    app.kubernetes.io/version: "0.19.0"
+    app.kubernetes.io/version: "0.20.0"
 spec:
   replicas: 3
   selector: {matchLabels: {app: payments}}
@@ -66,7 +66,7 @@ spec:
               - ALL
       containers:
         - name: onced
-          image: registry.example/onced:0.19.0
+          image: registry.example/onced:0.20.0
           securityContext: {runAsUser: 65532, runAsGroup: 65532, readOnlyRootFilesystem: true, allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}
           args: [gateway]
           env:
