@@ -2,6 +2,7 @@ package main
 
 import (
 	"cmp"
+	"errors"
 	"slices"
 	"strings"
 
@@ -12,16 +13,33 @@ import (
 // This file requires the settings of a route for which no default can be right. For example, one key and body
 // arrive under two tokens. That is a retry if tokens are renewed, and a second customer's order if they are not.
 
-const scopeAdvice = "Say who the callers are, at the top level or on each route (a setting is also a flag, such as --namespace shared). " +
-	"Users with tokens or sessions: `caller-url: /me` and `caller-id: id`, for a path of your service that returns the user as JSON, and the field with the id. " +
-	"Callers that a header names: `namespace: header:X-Api-Key`. " +
-	"API keys in Authorization that never change: `namespace: authorization` and `renewed-token: run`. " +
-	"Tokens that are renewed, and no /me: `namespace: authorization`. " +
-	"Anonymous callers, or all your own: `namespace: shared`, on that route. " +
-	"Guests and users on one route: `namespace: [optional-authorization, optional-cookie:NAME]` with the session cookie's name, on that route. " +
-	"A login, and other paths that need no protection: `key: off`. " +
-	"In a file, a route is written as `routes: [{path: /login, key: off}]`. " +
-	"If this gateway has run without a key scope, keep its keys with `namespace: authorization`, and `namespace: optional-authorization` on routes with guests"
+var errNoScope = errors.New("no key scope is set")
+
+const scopeAdvice = "set caller-url or namespace, as docs/gateway/key-scope.md explains. " +
+	"If this gateway has run without them, keep its keys with `namespace: authorization`, and `namespace: optional-authorization` on routes with guests"
+
+// scopeChoices follows the line of errNoScope, unless the log is JSON.
+const scopeChoices = `
+Say who the callers are. Write one of these at the top level of the file, or pass it as a flag (--caller-url /me):
+
+  users with sessions or tokens                caller-url: /me       a path of your service that returns the user as JSON
+                                               caller-id: user.id    the field in it that holds the user's id
+  named by a header                            namespace: header:X-Api-Key
+  API keys in Authorization that never change  namespace: authorization
+                                               renewed-token: run
+  tokens that are renewed, and no /me          namespace: authorization
+
+Give each path with other callers a route:
+
+  routes:
+    # a login, or another path that sets a cookie: a replay has no Set-Cookie
+    - {path: /login, key: off}
+    # callers who are anonymous, or all your own. Equal keys get one response, so they must be random
+    - {path: /newsletter, namespace: shared}
+    # guests and users, if caller-url does not know guests. A retry with a renewed token or session gets 409 there.
+    # NAME is the session cookie. Check its spelling: requests without it share their keys
+    - {path: /cart, namespace: [optional-authorization, "optional-cookie:NAME"]}
+`
 
 const keyFieldAdvice = "say what happens to a request in which the gateway finds no key, such as a multipart form or a compressed body. " +
 	"With `key: required` it gets 400. With `key: optional` it is forwarded, and its retries run again. Both keep the existing keys"
@@ -46,6 +64,6 @@ func (c *sharedFlags) unstatedErrors() (all configcheck.Errors) {
 	if len(unscoped) > 4 {
 		unscoped = slices.Replace(unscoped, 3, len(unscoped)-1, "more routes")
 	}
-	all.Add(len(unscoped) > 0, "", "no key scope is set for %s, so a retry could run again, or get another caller's response. %s", strings.Join(unscoped, ", "), scopeAdvice).At = inFile
+	all.Add(len(unscoped) > 0, "", "%w for %s, so a retry could run again, or get another caller's response: %s", errNoScope, strings.Join(unscoped, ", "), scopeAdvice).At = inFile
 	return all
 }

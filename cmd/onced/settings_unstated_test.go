@@ -45,6 +45,15 @@ func TestAGatewayDoesNotStartOnAGuess(t *testing.T) {
 	}
 }
 
+func TestTheRoutesThatARefusedStartShowsAreValid(t *testing.T) {
+	var said strings.Builder
+	status := report(run(t.Context(), []string{"serve", "--upstream", "http://h"}, nil, io.Discard, io.Discard), &said)
+	_, routes, found := strings.Cut(said.String(), "  routes:\n")
+	if out, err := checked(t, ofAGateway+"caller-url: /me\nroutes:\n"+routes); status != exitSettings || !found || err != nil || !strings.Contains(out, "3 routes") {
+		t.Errorf("status %d: %s%s%v", status, &said, out, err)
+	}
+}
+
 // During an upgrade, onced status compares the digests of gateways, and those of 0.19.0 have its default scope.
 func TestAGatewayWithoutATopLevelScopeKeepsItsDigest(t *testing.T) {
 	const file = "key: off\nroutes: [{path: /hooks, preset: webhook}]"

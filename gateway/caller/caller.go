@@ -110,7 +110,7 @@ const forGuests = "If this route has guests, the operator can give it namespace:
 
 var (
 	// callerUnknown is the error if the service neither names the caller nor rejects the credentials.
-	callerUnknown   = protocol.Unavailable.WithTitle("The caller could not be identified").With("the identity request to the service failed: nothing was claimed, send the same request again")
+	callerUnknown   = protocol.Unavailable.WithTitle("The caller could not be identified").With("the identity request to the service failed: nothing was claimed, send the same request again. If this lasts, the gateway's log says what the operator must correct in caller-url or caller-id")
 	callerRejected  = protocol.Unauthenticated.With("the service does not accept these credentials: nothing was claimed. Renew them, and send the same request again, with the same key. " + forGuests)
 	callerForbidden = protocol.Forbidden.With("the service does not allow these credentials: nothing was claimed")
 )

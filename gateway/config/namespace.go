@@ -58,7 +58,7 @@ func parseNamespace(setting string) (Sources, error) {
 		}
 		switch {
 		case !valid:
-			return nil, fmt.Errorf("namespace %q: use authorization, caller, header:NAME, cookie:NAME, host, method, path, query, token or shared, and optional- before what a request may lack", text)
+			return nil, fmt.Errorf("namespace %q: use authorization, caller, header:NAME, cookie:NAME, host, method, path, query, token or shared, and optional- before what a request may lack, except caller and token", text)
 		case slices.ContainsFunc(list, func(other Source) bool { return other.String() == one.String() }):
 			return nil, fmt.Errorf("namespace %q: %s is listed twice", setting, one)
 		case len(texts) > 1 && (kind == "token" || kind == "shared"):

@@ -34,6 +34,8 @@ func (m *Error) Error() string {
 	return m.At.Source + ": " + m.err.Error()
 }
 
+func (m *Error) Unwrap() error { return m.err }
+
 // Errors is everything that is wrong with some settings.
 type Errors []*Error
 
