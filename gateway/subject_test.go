@@ -64,7 +64,7 @@ func TestARenewedJWTIsRefused(t *testing.T) {
 		if n := samples(t, registry)[counter]; n != 5 {
 			t.Errorf("%v refusals are counted", n)
 		}
-		if text := log.String(); !strings.Contains(text, "with caller-url, a retry with a renewed token gets its response") || strings.Count(text, "a cancellation is scoped by its JWT") != 1 {
+		if text := log.String(); !strings.Contains(text, "scoped by caller-url alone") || strings.Count(text, "a cancellation is scoped by its JWT") != 1 {
 			t.Errorf("the log is %s", text)
 		}
 	})

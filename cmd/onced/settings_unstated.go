@@ -22,23 +22,30 @@ const scopeAdvice = "set caller-url or namespace, as docs/gateway/key-scope.md e
 const scopeChoices = `
 Say who the callers are. Write one of these at the top level of the file, or pass it as a flag (--caller-url /me):
 
-  users with sessions or tokens                caller-url: /me       a path of your service that returns the user as JSON
-                                               caller-id: user.id    the field in it that holds the user's id
-  named by a header                            namespace: header:X-Api-Key
-  API keys in Authorization that never change  namespace: authorization
-                                               renewed-token: run
-  tokens that are renewed, and no /me          namespace: authorization
+  # Users with sessions or tokens: a path of your service that returns the user as JSON, and the field with the id
+  caller-url: /me
+  caller-id: user.id
+
+  # Callers that a header names
+  namespace: header:X-Api-Key
+
+  # API keys in Authorization that never change
+  namespace: authorization
+  renewed-token: run
+
+  # Tokens that are renewed, if the service has no /me
+  namespace: authorization
 
 Give each path with other callers a route:
 
   routes:
-    # a login, or another path that sets a cookie: a replay has no Set-Cookie
+    # A login, or another path that sets a cookie, because a replay has no Set-Cookie
     - {path: /login, key: off}
-    # callers who are anonymous, or all your own. Equal keys get one response, so they must be random
+    # Callers who are anonymous, or all your own. They share their keys, which must be random
     - {path: /newsletter, namespace: shared}
-    # guests and users, if caller-url does not know guests. A retry with a renewed token or session gets 409 there.
-    # NAME is the session cookie. Check its spelling: requests without it share their keys
-    - {path: /cart, namespace: [optional-authorization, "optional-cookie:NAME"]}
+    # Users, and guests whom caller-url does not know. List every cookie that identifies a user or a guest: requests
+    # with none of them share their keys. Here, a retry with a renewed token or session gets 409 instead of its response
+    - {path: /cart, namespace: [optional-authorization, "optional-cookie:SESSION", "optional-cookie:GUEST"]}
 `
 
 const keyFieldAdvice = "say what happens to a request in which the gateway finds no key, such as a multipart form or a compressed body. " +
