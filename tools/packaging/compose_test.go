@@ -75,6 +75,7 @@ func TestTheComposeFileReplaysAResponseAfterANodeDies(t *testing.T) {
 		req, err := http.NewRequestWithContext(t.Context(), "POST", url, nil)
 		check(t, err)
 		req.Header.Set("Idempotency-Key", "8e03978e-40d5-43e8-bc93-6894a57f9324")
+		req.Header.Set("Authorization", "Bearer ann")
 		res, err := (&http.Client{Timeout: time.Minute}).Do(req)
 		if err != nil {
 			return err
