@@ -106,7 +106,8 @@ func (r *Refusal) Error() string { return r.problem.Error() }
 func (r *Refusal) Unwrap() error { return r.problem }
 
 // forGuests is the advice for requests that caller-url can never identify.
-const forGuests = "If this route has guests, the operator can give it namespace: shared, or namespace: [optional-authorization, optional-cookie:NAME] with each cookie that identifies a user or a guest. A login needs key: off"
+const forGuests = "If this route has guests, the operator can give it namespace: [optional-authorization, optional-cookie:NAME], with each cookie that identifies a user or a guest. " +
+	"If all its callers are anonymous, namespace: shared lets them share their keys. A login needs key: off"
 
 var (
 	// callerUnknown is the error if the service neither names the caller nor rejects the credentials.
