@@ -174,3 +174,32 @@ func TestKnownCallersMayShareAPaymentsKey(t *testing.T) {
 		pay("/by-token", uuid, "bob.1").wantsProblem(409, "credential-changed")
 	})
 }
+
+func TestAGuestWhoLogsInBeforeTheRetryPaysOnce(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		service := startAccounts(t)
+		service.respondWith(func(w http.ResponseWriter, r *http.Request) {
+			fmt.Fprintf(w, `{"sub":%q}`, r.Header.Get("Cookie")+r.Header.Get("Authorization"))
+		})
+		g := startRig(t, 1, func(c *Config) {
+			service.asking(c)
+			c.Routes = []Route{{Path: "/charges", Preset: "payment"}, {Path: "/plans", Preset: "payment", RenewedToken: "run"}}
+		})
+		g.awaitNewestLevel()
+		pay := func(path, key, session string) call {
+			return post(path, key, "x", "Authorization", "Basic shared.password", "Cookie", "session="+session)
+		}
+		g.send(0, pay("/charges", uuid, "guest17")).wants(201).first()
+		g.send(0, pay("/charges", uuid, "user42")).wantsProblem(409, "credential-changed")
+		g.send(0, post("/charges", uuid, "x", "Authorization", "Bearer user42.1")).wantsProblem(409, "credential-changed")
+		cancel := cancelling("/charges", uuid)
+		cancel.header.Set("Cookie", "session=user42")
+		g.send(0, cancel).wantsProblem(409, "credential-changed")
+
+		for _, customer := range []string{"ann", "bob"} {
+			g.send(0, pay("/charges", "order-1", customer)).wants(201).first()
+			g.send(0, pay("/plans", "subscribe-pro-2026-12-28", customer)).wants(201).first()
+		}
+	})
+}

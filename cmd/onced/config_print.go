@@ -52,6 +52,8 @@ func (c *sharedFlags) printSettings(w io.Writer, all configcheck.Errors) error {
 		case flag.Name == "config", flag.Name == "help":
 		case flag.Name == "await-bootstrap" && !c.has(flag.Name):
 			printLine(&out, "# "+line, c.origins[flag.Name]) // the default must follow a later change of peers
+		case flag == c.find("gateway-namespace") && c.Default.Namespace == "":
+			printLine(&out, "# "+line, c.origins[flag.Name])
 		case (flag.Name == "peers" || flag.Name == "join") && isDefault(c.find("peers")) && isDefault(c.find("join")):
 			printLine(&out, "# "+line, c.origins[flag.Name]) // a single node refuses these lines
 		default:

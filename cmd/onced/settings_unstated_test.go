@@ -61,3 +61,9 @@ func TestAGatewayWithoutATopLevelScopeKeepsItsDigest(t *testing.T) {
 		t.Errorf("%s\n%s", without.requestSettings(), with.requestSettings())
 	}
 }
+
+func TestANodeWithoutAGatewayAcceptsTheScopeThatItsLastReleasePrinted(t *testing.T) {
+	if out, err := checked(t, "gateway-namespace: authorization"); err != nil {
+		t.Errorf("%v: %s", err, out)
+	}
+}

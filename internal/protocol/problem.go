@@ -82,7 +82,7 @@ var (
 		Help: "The current state of the key or the cluster does not allow this operation. Follow the advice in `detail`."})
 	CredentialChanged = define(Problem{Slug: "credential-changed", Title: "The request was sent with another token before", Status: http.StatusConflict,
 		Detail: "the request may have run under an earlier token or session, and does not run again: do not use a new key. Send it with the earlier token, or check its outcome with the service. " +
-			"If another customer has sent the same key and body, the operator can allow that with renewed-token: run if credentials never change, or with namespace: caller if caller-url knows every caller",
+			"If another customer has sent the same key and body, the operator can allow that with renewed-token: run, provided that no retry ever comes with other credentials or another caller id",
 		Help: "The same key and request may already have run under an earlier token. Retry with that token, or ask the service for the outcome, but do not use a new key."})
 	DuplicateResource = define(Problem{Slug: "duplicate-resource", Title: "A resource with the same unique field exists", Status: http.StatusConflict,
 		Help: "Another resource has the same value in a unique field. Use the resource that `resource_id` names, or change the value of `field`."})
