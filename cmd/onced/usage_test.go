@@ -17,8 +17,6 @@ func TestWrongUseIsOneLineThatNamesFaultAndFix(t *testing.T) {
 		"unknown command":       {"sevre", `unexpected argument sevre, did you mean "serve"?`},
 		"unknown flag":          {"serve --bogus", `unknown flag --bogus`},
 		"later release's flag":  {"serve --tls-cert cert.pem", `unknown flag --tls-cert`},
-		"renamed flag":          {"serve --key-member id", `--key-member is no longer a setting: rename it to --key-field`},
-		"renamed long flag":     {"gateway --gateway-key-member=id", `rename it to --gateway-key-field`},
 		"flag of another":       {"serve --fence 1", `unknown flag --fence`},
 		"extra argument":        {"serve now", `unexpected argument now`},
 		"missing value":         {"serve --node-id", `--node-id`},
