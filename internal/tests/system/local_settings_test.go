@@ -25,7 +25,7 @@ func TestTheLocalClusterChecksSettingsAndRestartsWhatTheyReach(t *testing.T) {
 		{command: `printf 'node-id: host-a\nhttp-addr: 0.0.0.0:1\n' >"$yaml"; cluster up --config "$yaml" --unique email`, starts: nodes},
 		{command: "cluster up --ttl 1h --unique phone", starts: nodes, says: `n1 for ONCED_UNIQUE, ONCED_TTL\.`},
 		{command: "cluster up --upstream $service", refused: true, says: `unknown setting "node-id"`},
-		{command: `echo 'log-level: info' >"$yaml"; cluster up --upstream $service`, starts: gateways},
+		{command: `printf 'log-level: info\nnamespace: authorization\n' >"$yaml"; cluster up --upstream $service`, starts: gateways},
 
 		{command: "ONCED_KEY=require cluster up", refused: true, says: "(?s)ONCED_KEY.*g1 would not start"},
 		{command: "ONCED_KEY=require cluster restart", refused: true, says: "ONCED_KEY"},
@@ -52,7 +52,7 @@ func TestTheLocalClusterChecksSettingsAndRestartsWhatTheyReach(t *testing.T) {
 		{command: "ONCED_SERVICE=hunter2 cluster up", starts: gateways, says: `g1 for ONCED_SERVICE\.\nRestarted g1\.\nRestarting g2`},
 		{command: "cluster up --gateway-timeout 9s --access-log", starts: all, says: `g3 for ONCED_ACCESS_LOG, ONCED_TIMEOUT\.`},
 		{command: "cluster up --upstream $service/v2", starts: gateways, says: `g3 for ONCED_UPSTREAM\.`},
-		{command: `echo 'log-level: warn' >"$yaml"; cluster up`, starts: all, says: `g3 for ONCED_LOG_LEVEL\.`},
+		{command: `printf 'log-level: warn\nnamespace: authorization\n' >"$yaml"; cluster up`, starts: all, says: `g3 for ONCED_LOG_LEVEL\.`},
 
 		// The change ends at g2, whose log cannot be opened. The next call reverts it.
 		{command: `log=$ONCED_CLUSTER_DIR/g2.log; rm "$log"; mkdir "$log"; ! ONCED_KEY=off cluster up && rmdir "$log" && cluster up`,
