@@ -48,7 +48,7 @@ func TestTheManualsFileProtectsASiteWithEveryKindOfCaller(t *testing.T) {
 	}{
 		{"/login", "a", nil, `run 1 for ""`},
 		{"/login", "a", guest, `run 2 for ""`},
-		{"/charges", randomKey, session("ann.1"), `run 3 for "ann"`},
+		{"/charges", randomKey, token("ann.1"), `run 3 for "ann"`},
 		{"/charges", randomKey, session("ann.2"), `run 3 for "ann"`},
 		{"/charges", randomKey, token("ann.3"), `run 3 for "ann"`},
 		{"/charges", randomKey, token("bob.1"), `run 4 for "bob"`},
@@ -67,5 +67,6 @@ func TestTheManualsFileProtectsASiteWithEveryKindOfCaller(t *testing.T) {
 		}
 	}
 	g.send(0, "/cart", "d", session("bob.1")...).wantsProblem(http.StatusConflict, "credential-changed")
+	g.send(0, "/charges", randomKey, session("eve.1")...).wantsProblem(http.StatusConflict, "credential-changed") // Ann may have switched accounts
 	g.send(0, "/charges", "f", guest...).wantsProblem(http.StatusUnauthorized, "unauthenticated")
 }
