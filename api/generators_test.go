@@ -94,7 +94,7 @@ func TestOpenAPIGivesAClaimOneResultType(t *testing.T) {
 func TestOpenAPIDefaultsAreAccepted(t *testing.T) {
 	required := map[string]map[string]any{
 		"addNode":        {"id": "n4", "raft_addr": "127.0.0.1:7004"},
-		"createToken":    {"name": "new"},
+		"createToken":    {"name": "new", "namespace": "new"},
 		"addUniqueField": {"field": "phone"},
 	}
 	doc, _ := published(t)

@@ -46,7 +46,7 @@ func TestAScopeIsTakenLiterally(t *testing.T) {
 				fix string
 			}{
 				{post("/x", key, "x"), "optional-authorization"},
-				{post("/x", key, "x", "X-Api-Key", "ann"), "optional-authorization"},
+				{post("/x", key, "x", "X-Api-Key", "ann"), "namespace: header:NAME"},
 				{post("/x", key, "x", "Cookie", "session=ann"), "caller-url"},
 				{post("/by-path", key, "x"), "optional-authorization"},
 				{post("/by-key", key, "x", "X-Api-Key", "ann"), "optional-authorization"},

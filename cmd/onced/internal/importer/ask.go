@@ -12,7 +12,7 @@ import (
 
 var errNoKeyPrefix = errors.New("documents need --key-prefix, so that equal records of two inputs are both stored. " +
 	"Give each input a name of its own, as in --key-prefix sales-monday: and use it again for a repeat. " +
-	"To repeat an import that ran without a prefix, pass --key-prefix " + defaultPrefix)
+	"To repeat an import that ran without a prefix, pass --key-prefix " + defaultPrefix + " (with the colon)")
 
 // missingFlag returns an error if the input whose first object is text needs --format or --key-prefix.
 func (i Import) missingFlag(text []byte, isLast func() bool) error {
