@@ -83,8 +83,8 @@ func (t *transaction) subjectsToCheck(first *Subject, c *Command) (ids [][]byte)
 }
 
 // counts reports whether the request of x may have had an effect. It has had none if the service
-// refused it. If the token had expired, a 200 or a redirect is a refusal too: that is how GraphQL
-// servers and login pages refuse a token.
+// refused it. Gateways up to release 0.19.0 set Subject.Expired, with which a 200 or a redirect is a
+// refusal too. Their records and log entries keep that meaning.
 func (x *Record) counts() bool {
 	if x.State != State_COMPLETED || x.MayHaveRun() { // MayHaveRun: an earlier attempt may have (mayberan.go)
 		return true
