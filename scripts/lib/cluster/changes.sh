@@ -107,9 +107,10 @@ check_flags() {
   local flag given=() why
   for flag in "$@"; do [[ $flag == --*= ]] || given+=("$flag"); done
   ((${#given[@]} > 0)) || return 0
-  why=$(ONCED_CLUSTER_FLAGS='' config_of n1 ${upstream:+--upstream "$upstream"} "${given[@]}") ||
-    [[ $why == "onced: no key scope is set"* ]] || # that error comes last, so there is no other. set_line supplies a scope
-    die "${why#onced: }"
+  given+=(${upstream:+--upstream "$upstream"})
+  why=$(ONCED_CLUSTER_FLAGS='' config_of n1 "${given[@]}") && return
+  [[ $why != *"no key scope is set"* ]] || { why=$(ONCED_CLUSTER_FLAGS='' config_of n1 "${given[@]}" --namespace "$trial_scope") && return; }
+  die "${why#onced: }"
 }
 
 # check_start lets onced check the settings of the named processes, and the files that the settings name.

@@ -95,8 +95,8 @@ check_ports() {
 # start a gateway of its own.
 limit_variables() { [[ $1 == g* ]] || unset ONCED_UPSTREAM ONCED_SERVICE ONCED_NODES ONCED_LISTEN; }
 
-# trial_scope is the gateways' key scope unless the user states one. With it, a first curl needs no credential.
-trial_scope=optional-authorization
+# trial_scope is the gateways' key scope unless the user states one. It refuses the callers that it cannot tell apart.
+trial_scope=authorization
 
 # set_line sets line to the arguments of the node or gateway $1.
 set_line() {
@@ -108,8 +108,7 @@ set_line() {
     # Ask onced what is missing, since a variable or a file may set it.
     errors=$("$bin" config "${line[@]}" 2>&1) || true
     [[ $errors != *"--service @none"* ]] || line+=(--service @none)
-    # Whoever has written a file gets onced's own question.
-    [[ $errors != *"no key scope is set"* || -n ${ONCED_CONFIG:-} ]] || line+=(--namespace "$trial_scope")
+    [[ $errors != *"no key scope is set"* ]] || line+=(--namespace "$trial_scope")
   else
     line=(serve --node-id "$1" --data-dir "$dir/$1" --http-addr "$(http_addr "$1")" --raft-addr "$(raft_addr "$1")" --peers "$(peers)")
     # shellcheck disable=SC2207
