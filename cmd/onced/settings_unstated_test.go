@@ -67,3 +67,11 @@ func TestANodeWithoutAGatewayAcceptsTheScopeThatItsLastReleasePrinted(t *testing
 		t.Errorf("%v: %s", err, out)
 	}
 }
+
+func TestTheFormerVariableForKeyFieldPreventsTheStart(t *testing.T) {
+	t.Setenv("ONCED_KEY_MEMBER", "id")
+	c := parseGateway(t, ofAGateway)
+	if _, err := c.splitErrors(c.configErrors()); err == nil || !strings.Contains(err.Error(), "KEY_FIELD") {
+		t.Errorf("got %v", err)
+	}
+}
