@@ -283,7 +283,7 @@ func BuildFindings(f UniqueField, s Cluster) []Finding {
 func IndexFindings(f UniqueField) []Finding {
 	if f.Unused {
 		return finding(Notice, fmt.Sprintf("No stored resource has a value in the unique field %q", f.Field),
-			"If its path inside data is wrong, add the right one, and run `onced unique remove %s`.", shell.Quoted(f.Field))
+			"If its path inside data is wrong, add the right one, drop this one from any --unique, and run `onced unique remove %s`.", shell.Quoted(f.Field))
 	}
 	if f.Duplicates == 0 {
 		return nil

@@ -17,7 +17,7 @@ var errNoScope = errors.New("no key scope is set")
 
 const scopeAdvice = "set caller-url or namespace, as docs/gateway/key-scope.md explains. " +
 	"If this gateway has run without them, keep its keys with `namespace: authorization`, and `namespace: optional-authorization` on routes with guests. " +
-	"If users of such a route have sessions, list optional-cookie:NAME too"
+	"If users of such a route have sessions, list optional-cookie:NAME too, while no retry with both a token and that cookie is in flight"
 
 // scopeChoices follows the line of errNoScope, unless the log is JSON.
 const scopeChoices = `
