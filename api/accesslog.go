@@ -26,6 +26,10 @@ func (s *server) logAccess(x *exchange, took time.Duration) {
 	if reason := x.decided.ReuseReason(); reason != "" {
 		more = append(more, "reason", reason)
 	}
+	if x.waited > 0 {
+		more = append(more, "waited", x.waited.Round(time.Millisecond))
+	}
+	more = append(more, x.details...)
 	httpserver.Access{Port: "api", Route: x.route, Outcome: x.outcome(), Status: x.status, Took: took}.Log(s.cfg.Log, x.r, more...)
 }
 
@@ -48,8 +52,8 @@ func (x *exchange) outcome() string {
 		return x.problem.Slug
 	case x.status == statusHungUp:
 		return "disconnected"
-	case x.decided.GetCode() == fsm.Code_CREATED && x.status == http.StatusConflict: // this error is recorded like a success
-		return protocol.DuplicateResource.Slug
+	case x.decided.GetCode() == fsm.Code_CREATED && x.status == http.StatusConflict: // these errors are recorded like a success
+		return refusalOf(x.decided).Slug
 	}
 	switch x.decided.GetCode() {
 	case fsm.Code_CREATED, fsm.Code_GRANTED:

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"net/http"
 	"strconv"
+	"sync/atomic"
 	"time"
 
 	"github.com/prometheus/client_golang/prometheus"
@@ -17,6 +18,7 @@ type metrics struct {
 	requests  *prometheus.CounterVec   // by route, method and status
 	seconds   *prometheus.HistogramVec // by route
 	claims    *prometheus.CounterVec   // by surface, which is the API that was used, and outcome
+	replaces  *prometheus.CounterVec   // by outcome
 	anonymous prometheus.Counter       // requests without a credential that were allowed
 }
 
@@ -27,16 +29,24 @@ func newMetrics(to prometheus.Registerer) *metrics {
 			Name: "onced_http_requests_total", Help: "HTTP requests served, by route, method and status; 499 is a create or claim whose client had disconnected.",
 		}, []string{"route", "method", "status"}),
 		seconds: in.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "onced_http_request_seconds", Help: "Request latency, from receiving the headers to the response, by route.",
+			Name: "onced_http_request_seconds", Help: "Request latency, from receiving the headers to the response, by route. A follower's wait does not count.",
 			Buckets: prometheus.ExponentialBuckets(0.00025, 2, 18),
 		}, []string{"route"}),
 		claims: in.NewCounterVec(prometheus.CounterOpts{
 			Name: "onced_claims_total", Help: "Claims and creates, by API (keys, create or gateway) and outcome. A built-in gateway's claims are not counted.",
 		}, []string{"surface", "outcome"}),
+		replaces: in.NewCounterVec(prometheus.CounterOpts{
+			Name: "onced_replaces_total", Help: "Creates with replaces, except replays, by outcome: replaced, resource-gone or duplicate-resource.",
+		}, []string{"outcome"}),
 		anonymous: in.NewCounter(prometheus.CounterOpts{
 			Name: "onced_anonymous_requests_total", Help: "Unauthenticated requests that were given operator rights.",
 		}),
 	}
+}
+
+func (m *metrics) watchFollowers(to prometheus.Registerer, followers *atomic.Int64) {
+	promauto.With(to).NewGaugeFunc(prometheus.GaugeOpts{Name: "onced_followers", Help: "Lists that are waiting for a new resource."},
+		func() float64 { return float64(followers.Load()) })
 }
 
 // observe counts a request. Labels have only known values: otherwise clients could create any

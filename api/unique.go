@@ -27,7 +27,7 @@ func (s *server) addUnique(x *exchange) error {
 	if err := s.checkNewField(field, force); err != nil {
 		return err
 	}
-	o, err := s.cluster.Propose(x.context(), &fsm.Command{Kind: fsm.Kind_ADD_UNIQUE, UniqueFields: []string{field}})
+	o, err := s.cluster.Propose(x.context(), cluster.AddCommand(field, force))
 	if err == nil {
 		err = s.cluster.ReadBarrier(x.context())
 	}

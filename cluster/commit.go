@@ -79,7 +79,7 @@ func (cm *committer) commit(ctx context.Context, c *fsm.Command) (rpc.Result, er
 		r := rpc.Result{Verdict: rpc.NotApplied} // while there is no leader
 		if leader != "" {
 			if encoded == nil || c.Term < cm.raft.term() { // a copy with an old term would have no effect (encode)
-				if encoded, err = cm.encode(ctx, c); err != nil {
+				if encoded, err = cm.encode(ctx, c, maybeApplied); err != nil {
 					return rpc.Result{}, err
 				}
 			}
@@ -89,6 +89,8 @@ func (cm *committer) commit(ctx context.Context, c *fsm.Command) (rpc.Result, er
 		case r.Verdict == rpc.Unknown:
 			maybeApplied = true
 		case r.Verdict != rpc.Applied: // nothing was done
+		case maybeApplied && c.Resource != nil && r.Outcome.Time > c.NotAfter: // no copy can succeed any more (encode)
+			return rpc.Result{}, &unavailable{maybeApplied: true}
 		case r.Outcome.Code == fsm.Code_TOO_LATE, r.Outcome.Code == fsm.Code_NOT_BOUND:
 			// Send c again: NotAfter was too early, the term has changed, or the cluster is still forming.
 			encoded = nil
@@ -126,9 +128,12 @@ func (cm *committer) awaitNextTry(ctx context.Context, c *fsm.Command, leader st
 //     copy of an earlier term comes first.
 //   - Copies of the same term go to the same leader, which proposes them in the order in which they
 //     were sent (raftfix.Senders).
-func (cm *committer) encode(ctx context.Context, c *fsm.Command) ([]byte, error) {
-	deadline, _ := ctx.Deadline()
-	c.NotAfter = cm.clock.Now() + time.Until(deadline).Milliseconds() + 1
+//
+// A create that may have been applied keeps its NotAfter, because the state recognizes its copies only until then.
+func (cm *committer) encode(ctx context.Context, c *fsm.Command, maybeApplied bool) ([]byte, error) {
+	if deadline, _ := ctx.Deadline(); c.Resource == nil || !maybeApplied {
+		c.NotAfter = cm.clock.Now() + time.Until(deadline).Milliseconds() + 1
+	}
 	c.Term = max(c.Term, cm.raft.term())
 	b, err := c.MarshalVT()
 	if err != nil {

@@ -112,7 +112,7 @@ const (
 	minSweepInterval = 8 * time.Millisecond
 )
 
-// keepSweeping clears away expired records and leases, by proposing EXPIRE entries, while this node leads.
+// keepSweeping clears away expired records, leases and resources, by proposing EXPIRE entries, while this node leads.
 //
 // They count as expired even before they are swept, so there is no hurry. A sweep pauses after each entry, to
 // leave the log to requests. The pause shrinks as the oldest record has been due for longer (the backlog), and
@@ -126,7 +126,7 @@ const (
 //	any time     400                           none    800
 func (d *duties) keepSweeping(ctx context.Context) {
 	// An EXPIRE queues like one caller, so beside 1,000 callers it gets one turn for every 1,000 new keys.
-	var target uint32 // twice the keys that arrived during the last entry
+	var target uint32 // twice what was added to the due index during the last entry
 	for pause := checkInterval; sleep(ctx, pause); {
 		now, ok := d.clock.Stamp()
 		dueSince, due, err := d.state.Due(now)
@@ -136,7 +136,7 @@ func (d *duties) keepSweeping(ctx context.Context) {
 		if !ok || err != nil || !due || !d.state.Meta().Bound() {
 			continue
 		}
-		startedAt, fence := time.Now(), d.state.Meta().Fence
+		startedAt, before := time.Now(), d.state.Meta()
 		limit, err := d.state.Read(func(m *fsm.Machine) (uint32, error) { return affordableLimit(m, now, target) })
 		if err != nil {
 			continue
@@ -144,7 +144,9 @@ func (d *duties) keepSweeping(ctx context.Context) {
 		if r, err := d.committer.commit(ctx, &fsm.Command{Kind: fsm.Kind_EXPIRE, Limit: limit}); err == nil {
 			runtime.Gosched() // without a pause, and with a fast disk, nothing in this loop blocks (package yield)
 			d.met.expired.Add(float64(r.Outcome.Count))
-			target = uint32(min(2*(d.state.Meta().Fence-fence), maxSweepLimit)) // each new key takes one fencing token
+			d.met.expiredResources.Add(float64(r.Outcome.ExpiredResources))
+			after := d.state.Meta() // each new key takes one fencing token, and a resource has up to two Ends
+			target = uint32(min(2*(after.Fence-before.Fence), maxSweepLimit) + min(2*(after.Ends-before.Ends), 2*maxSweepLimit))
 			pause = sweepPause(r.Outcome.Count, target, time.Since(startedAt), time.Duration(now-dueSince)*time.Millisecond)
 		}
 	}

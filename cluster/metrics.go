@@ -26,6 +26,7 @@ type metrics struct {
 	localReplays     prometheus.Counter
 	leaderChanges    prometheus.Counter
 	expired          prometheus.Counter
+	expiredResources prometheus.Counter
 	samePurchases    *prometheus.CounterVec // purchases sent again under another key (begin.go)
 
 	snapshotSeconds prometheus.Histogram
@@ -56,7 +57,8 @@ func newMetrics() *metrics {
 	m.applySeconds = histogram("apply_seconds", "Time to apply one batch of log entries.", durationBuckets)
 	m.localReplays = counter("local_replays_total", "Requests served from this node's applied state, without a commit.")
 	m.leaderChanges = counter("leader_changes_total", "Leader changes seen by this node. Losing the leader counts as one.")
-	m.expired = counter("expired_total", "Records and leases expired by log entries that this node proposed.")
+	m.expired = counter("expired_total", "Records, leases and rows of resources swept by log entries that this node proposed.")
+	m.expiredResources = counter("resources_expired_total", "Resources whose expiry was swept by log entries that this node proposed.")
 	m.samePurchases = register.NewCounterVec(prometheus.CounterOpts{
 		Namespace: "onced", Name: "same_requests_total", Help: "Duplicate purchases under another key (refused, warned or allowed), and requests that could not be checked (not-compared).",
 	}, []string{"route", "result"})

@@ -49,6 +49,11 @@ func (u UniqueFields) AddedAfter(r *fsm.Resource) []string {
 	return slices.DeleteFunc(u.Names(), func(name string) bool { return u.Meta.UniqueField(name).Precedes(r) })
 }
 
+// WereBuilt reports whether AddedAfter can return a field for any resource.
+func (u UniqueFields) WereBuilt() bool {
+	return slices.ContainsFunc(u.Meta.UniqueFields, func(f *fsm.UniqueField) bool { return f.Enforced() && f.Since != 0 })
+}
+
 // Trusted reports whether a value counts as free if the index of a field lacks it.
 func (u UniqueFields) Trusted(field string) bool {
 	state := u.Meta.UniqueField(field).GetState()
@@ -83,28 +88,42 @@ func (n *Node) AwaitUnique(ctx context.Context, field string) error {
 		}
 	}
 	progress := "has yet to be added"
+	if AddCommand(field, false).NeededLevel() > u.Meta.FeatureLevel {
+		progress = "is added once every node runs this release: upgrade the others"
+	}
 	if f := u.Meta.UniqueField(field); f.Enforced() {
 		progress = fmt.Sprintf("covers %d of %d resources", min(f.Visited, u.Meta.Resources), u.Meta.Resources)
 	}
 	return fmt.Errorf("%w: %q %s", ErrIndexing, field, progress)
 }
 
-// UniquesOf returns the distinct values that the data of a resource has in these fields. It returns
-// fsm.ErrTooManyValues if they are more than limit. Creates, deletes, searches and builds all use it.
-func UniquesOf(data jsontext.Value, fields []string, limit int) (uniques []*fsm.Unique, _ error) {
+// Expression returns what a field stands for. A name from before FollowLevel, or one that was forced, is a single path.
+func (u UniqueFields) Expression(field string) jsonbody.Expression {
+	if f := u.Meta.UniqueField(field); f.GetExpression() || f == nil && u.Shared() && jsonbody.IsExpression(field) {
+		return jsonbody.ParseUnique(field)
+	}
+	return jsonbody.Expression{{Path: field}}
+}
+
+// ValuesOf returns the distinct values that the data of a resource has in these fields. It returns
+// fsm.ErrTooManyValues if they are more than limit, or cannot be combined. Creates, deletes, searches and builds all use it.
+func (u UniqueFields) ValuesOf(data jsontext.Value, fields []string, limit int) (uniques []*fsm.Unique, _ error) {
 	for _, field := range fields {
 		seen := map[[sha256.Size]byte]bool{}
-		err := jsonbody.EachAt(data, field, func(value jsontext.Value) error {
-			u, err := UniqueOf(field, value)
-			if err != nil || seen[[sha256.Size]byte(u.Value)] { // no create is accepted with a value that has no canonical form
+		err := u.Expression(field).Each(data, func(canonical []byte) error {
+			value := UniqueOf(field, canonical)
+			if seen[[sha256.Size]byte(value.Value)] {
 				return nil
 			}
 			if len(uniques) == limit {
 				return fsm.ErrTooManyValues
 			}
-			seen[[sha256.Size]byte(u.Value)], uniques = true, append(uniques, u)
+			seen[[sha256.Size]byte(value.Value)], uniques = true, append(uniques, value)
 			return nil
 		})
+		if errors.Is(err, jsonbody.ErrSeveralLists) {
+			err = fmt.Errorf("%w: in %s, %w", fsm.ErrTooManyValues, field, err)
+		}
 		if err != nil {
 			return nil, err
 		}
@@ -113,23 +132,30 @@ func UniquesOf(data jsontext.Value, fields []string, limit int) (uniques []*fsm.
 }
 
 // UniqueOf returns the index entry for one value of a field. Two values are equal if their canonical JSON is.
-func UniqueOf(field string, value jsontext.Value) (*fsm.Unique, error) {
-	canonical, err := jsonbody.AppendCanonical(nil, value, jsonbody.Exact)
-	sum := sha256.Sum256(canonical)
-	return &fsm.Unique{Field: field, Value: sum[:]}, err
+func UniqueOf(field string, canonical []byte) *fsm.Unique {
+	return &fsm.Unique{Field: field, Value: new(sha256.Sum256(canonical))[:]}
 }
 
-// StoredUniques returns the values of a stored resource in these fields, or fsm.ErrTooManyValues if no build indexes so many.
-func StoredUniques(r *fsm.Resource, fields ...string) (uniques []*fsm.Unique, _ error) {
+// StoredValuesOf returns the values of a stored resource in these fields, or fsm.ErrTooManyValues if no build indexes so many.
+func (u UniqueFields) StoredValuesOf(r *fsm.Resource, fields ...string) (uniques []*fsm.Unique, _ error) {
 	body, err := r.Plain()
 	if err != nil {
 		return nil, err
 	}
 	err = jsonbody.EachAt(body, protocol.ResourceData, func(data jsontext.Value) (err error) {
-		uniques, err = UniquesOf(data, fields, fsm.MaxIndexedValues)
+		uniques, err = u.ValuesOf(data, fields, fsm.MaxIndexedValues)
 		return err
 	})
 	return uniques, err
+}
+
+// AddCommand returns the ADD_UNIQUE for a field. With literal, its name is a path even if it reads as an expression.
+func AddCommand(field string, literal bool) *fsm.Command {
+	c := &fsm.Command{Kind: fsm.Kind_ADD_UNIQUE, UniqueFields: []string{field}}
+	if !literal && jsonbody.IsExpression(field) {
+		c.Expressions = c.UniqueFields
+	}
+	return c
 }
 
 // Owners returns the ids of the resources that may have a unique value.

@@ -60,9 +60,10 @@ func (d *duties) step(ctx context.Context, field string) bool {
 // valuesToIndex returns the values of a resource in one field. If they are more than a create may have, the limit applies
 // to all fields together, because a delete removes all values in one log entry: 200,000 would stall every node for seconds.
 func (d *duties) valuesToIndex(r *fsm.Resource, field string) ([]*fsm.Unique, error) {
-	uniques, err := StoredUniques(r, field)
+	fields := UniqueFields{Meta: d.state.Meta()}
+	uniques, err := fields.StoredValuesOf(r, field)
 	if len(uniques) > fsm.MaxUniques {
-		_, err = StoredUniques(r, UniqueFields{Meta: d.state.Meta()}.Names()...)
+		_, err = fields.StoredValuesOf(r, fields.Names()...)
 	}
 	return uniques, err
 }
@@ -79,7 +80,7 @@ func (d *duties) logStep(field string) {
 	f := d.state.Meta().UniqueField(field)
 	switch resource, stuck := f.StuckAt(); {
 	case stuck:
-		d.log.Error("the build of a unique field is stuck at a resource with too many values: delete that resource, or remove the field",
+		d.log.Error("the build of a unique field is stuck at a resource with too many values, or with several in two parts of the field: delete that resource, or remove the field",
 			"field", field, "namespace", resource.LoggedNamespace(), "resource", resource.Key, "limit", fsm.MaxIndexedValues)
 	case f == nil:
 		d.log.Info("a unique field is removed", "field", field)

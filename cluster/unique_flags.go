@@ -36,15 +36,16 @@ func (n *Node) keepFlagsListed() {
 // listFlags adds the missing fields once. It fails only if the cluster has no room for them.
 func (n *Node) listFlags() error {
 	u := n.UniqueFields()
-	if !u.Shared() || !u.Meta.Bound() || len(u.unlisted(u.Flags)) == 0 || n.ReadBarrier(n.context) != nil {
+	mustWait := func(name string) bool { return AddCommand(name, false).NeededLevel() > u.Meta.FeatureLevel }
+	if !u.Meta.Bound() || len(slices.DeleteFunc(u.unlisted(u.Flags), mustWait)) == 0 || n.ReadBarrier(n.context) != nil {
 		return nil
 	}
 	u = n.UniqueFields()
 	if err := u.CheckRoom(u.Flags...); err != nil {
 		return fmt.Errorf("%w: %w", ErrUniqueFlag, err)
 	}
-	for _, name := range u.unlisted(u.Flags) {
-		_, _ = n.Propose(n.context, &fsm.Command{Kind: fsm.Kind_ADD_UNIQUE, UniqueFields: []string{name}}) // the next round shows a failure
+	for _, name := range slices.DeleteFunc(u.unlisted(u.Flags), mustWait) {
+		_, _ = n.Propose(n.context, AddCommand(name, false)) // the next round shows a failure
 	}
 	return nil
 }

@@ -160,6 +160,10 @@ func CheckCommand(b []byte) (*Command, error) {
 	return c, nil
 }
 
+func allKnown(uniques []*Unique) bool {
+	return !slices.ContainsFunc(uniques, func(u *Unique) bool { return len(u.unknownFields) > 0 })
+}
+
 // onlyKnown reports whether this binary knows every field and every enumerated value in c, and in
 // the messages that c contains.
 func (c *Command) onlyKnown() bool {
@@ -172,9 +176,10 @@ func (c *Command) onlyKnown() bool {
 			known = known && len(h.unknownFields) == 0
 		}
 	}
-	for _, u := range c.Uniques {
-		known = known && len(u.unknownFields) == 0
+	if r := c.Resource; r != nil {
+		known = known && len(r.unknownFields) == 0 && r.Encoding >= 0 && r.Encoding <= BodyEncoding_ZSTD
 	}
+	known = known && allKnown(c.Uniques) && allKnown(c.ReplacedUniques)
 	if c.Step != nil {
 		known = known && len(c.Step.unknownFields) == 0
 		for _, r := range c.Step.Resources {

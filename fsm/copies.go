@@ -17,7 +17,7 @@ func (t *transaction) mustRemember(c *Command) bool {
 	case Kind_ADD_UNIQUE, Kind_REMOVE_UNIQUE:
 		return len(c.RequestId) == requestIDSize
 	case Kind_DELETE_RESOURCE:
-		return c.Erase && len(c.RequestId) == requestIDSize // a copy would find no resource, and fail
+		return c.Erase && len(c.RequestId) == requestIDSize && t.meta.FeatureLevel < FollowLevel // a copy would find no resource, and fail
 	case Kind_RESOLVE:
 		return c.Retry // it frees the key. Otherwise it records a response, which the state shows
 	case Kind_ADMIT, Kind_DISMISS, Kind_CREATE_TOKEN, Kind_ROTATE_TOKEN, Kind_REVOKE_TOKEN:
@@ -32,23 +32,33 @@ func (t *transaction) mustRemember(c *Command) bool {
 // For example, a node sends the command that creates a token, and gets no response. Another operator
 // revokes the token. The node sends the command again: it gets OK, and the token stays revoked.
 func (t *transaction) applyOnce(c *Command) (*Outcome, error) {
-	key := appendDoneKey(nil, c.RequestId)
-	remembered, err := readStored[Done](t.batch, key)
-	switch {
-	case err != nil:
-		return nil, err
-	case remembered != nil && remembered.ExpiresAt > t.meta.Time:
-		return remembered.Outcome, nil
+	if o, err := t.remembered(c); o != nil || err != nil {
+		return o, err
 	}
 	o, err := t.run(c)
 	if err != nil || o.Code != Code_OK {
 		return o, err
 	}
-	if remembered != nil { // expired, and not removed yet
-		t.clearDue(remembered.ExpiresAt, key)
+	return done(), t.remember(c, done(), t.meta.Time+doneTTL)
+}
+
+// remembered returns the outcome of an earlier copy of c, or nil.
+func (t *transaction) remembered(c *Command) (*Outcome, error) {
+	t.keyBuffer = appendDoneKey(t.keyBuffer[:0], c.RequestId)
+	d, err := readStored[Done](t.batch, t.keyBuffer)
+	if d.GetExpiresAt() <= t.meta.Time {
+		return nil, err
 	}
-	d := &Done{Outcome: done(), ExpiresAt: t.meta.Time + doneTTL}
-	t.put(key, d)
-	t.setDue(d.ExpiresAt, key, nil) // so EXPIRE removes the entry (expire.go)
 	return d.Outcome, nil
+}
+
+func (t *transaction) remember(c *Command, o *Outcome, until int64) error {
+	key := appendDoneKey(nil, c.RequestId)
+	old, err := readStored[Done](t.batch, key)
+	if old != nil { // expired, and not removed yet
+		t.clearDue(old.ExpiresAt, key)
+	}
+	t.put(key, &Done{Outcome: o, ExpiresAt: until})
+	t.setDue(until, key, nil) // so EXPIRE removes the entry (expire.go)
+	return err
 }

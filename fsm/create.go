@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/json/jsontext"
 	"fmt"
 )
@@ -14,6 +15,8 @@ func (t *transaction) create(c *Command) (*Outcome, error) {
 	switch {
 	case err != nil:
 		return nil, err
+	case s.rec == nil && c.Resource == nil:
+		return t.createWithID(s, c)
 	case s.rec == nil:
 		return t.createFresh(s, c)
 	case s.rec.ReusedBy(c): // with other data, or through another API
@@ -24,42 +27,79 @@ func (t *transaction) create(c *Command) (*Outcome, error) {
 		return t.replay(s)
 	}
 	// c itself made this record: its node got no response, and sent the command again.
-	return &Outcome{Code: Code_CREATED, Record: s.rec}, fillBody(t.batch, c.Namespace, s.rec)
+	o := &Outcome{Code: Code_CREATED, Record: s.rec}
+	if c.Resource != nil {
+		return o, nil
+	}
+	return o, fillBody(t.batch, c.Namespace, s.rec)
 }
 
-// createFresh runs a create whose key has no record. If another resource has one of its unique
-// values, the recorded response is a 409.
+// createFresh runs a create whose key has no record. A ttl can be shorter than the time in which copies of c
+// arrive (copies.go). Then the record does not suffice to recognize them, so c is remembered too.
 func (t *transaction) createFresh(s slot, c *Command) (*Outcome, error) {
-	if c.UniqueVersion != t.meta.UniqueVersion { // c may lack values (unique.go)
+	if o, err := t.remembered(c); o != nil || err != nil {
+		return o, err
+	}
+	if t.meta.FeatureLevel < FollowLevel || c.UniqueVersion != t.meta.UniqueVersion { // c may lack values (unique.go)
 		return &Outcome{Code: Code_OUTDATED}, nil
 	}
-	owner, field, err := t.duplicateOf(c)
+	id, response, err := t.storeResource(c)
 	if err != nil {
 		return nil, err
 	}
-	if owner != "" {
-		s.rec = t.completedRecord(c, t.duplicateResponse(owner, field))
-		return &Outcome{Code: Code_CREATED, Record: s.rec}, t.save(s) // the record is created, but no resource
+	s.rec = t.completedRecord(c, response)
+	s.rec.ResourceId = id
+	o := &Outcome{Code: Code_CREATED, Record: s.rec}
+	if lastCopy := min(cmp.Or(c.NotAfter, t.meta.Time+doneTTL), maxTime); s.rec.Expired(lastCopy) {
+		err = t.remember(c, o, lastCopy+1)
 	}
-	// The resource exists already if c was applied before, and that record has since expired.
-	t.keyBuffer = appendName(t.keyBuffer[:0], tableResource, c.Namespace, c.ResourceId)
-	old, err := readStored[Resource](t.batch, t.keyBuffer)
-	switch {
-	case err != nil:
-		return nil, err
-	case old == nil:
-		t.addResource(c)
-	case old.Key != c.Key || old.Encoding != c.Response.Encoding || !bytes.Equal(old.Body, c.Response.Body):
-		return refused("another resource has this id"), nil
+	return o, cmp.Or(err, t.save(s))
+}
+
+// storeResource stores the resource of c, and ends the one that it replaces. It returns the id, and the response
+// without what follows from the id and the data (Record.Fill). Or it changes nothing, and returns only a 409.
+func (t *transaction) storeResource(c *Command) (id string, _ *Response, err error) {
+	var old row
+	if c.Replaces != "" {
+		if old, err = readRow(t.batch, c.Namespace, c.Replaces); err != nil || !old.exists(t.meta.Time) {
+			return "", goneResponse(c.Replaces), err
+		}
 	}
-	r := c.Response // recorded without its body, which is stored with the resource
-	s.rec = t.completedRecord(c, &Response{Status: r.Status, Headers: r.Headers, Encoding: r.Encoding, Size: r.Size, Digest: r.Digest})
-	s.rec.ResourceId = c.ResourceId
-	if err := t.save(s); err != nil {
-		return nil, err
+	if refusal, err := t.refuseDuplicate(c, c.Replaces); refusal != nil || err != nil {
+		return "", refusal, err
 	}
-	s.rec.Response = c.Response // the outcome has the body
-	return &Outcome{Code: Code_CREATED, Record: s.rec}, nil
+	if c.Replaces != "" {
+		if err := t.endRow(old, c.ReplacedUniques); err != nil {
+			return "", nil, err
+		}
+	}
+	id, data := t.newID(c), c.Resource
+	t.addResource(c, id, &Resource{Body: data.Body, Encoding: data.Encoding, Size: data.Size, DataOnly: true})
+	if feed := FeedOf(c.Namespace); len(t.changed) == 0 || t.changed[len(t.changed)-1] != feed {
+		t.changed = append(t.changed, feed)
+	}
+	response := &Response{Status: statusCreated, Size: data.Size}
+	if c.ExpiresIn != 0 {
+		end := &End{At: min(t.meta.Time+c.ExpiresIn, maxTime)}
+		t.putEnd(appendName(nil, tableResource, c.Namespace, id), end)
+		response.Headers = []*Header{ExpiryHeader(end.At)}
+	}
+	return id, response, nil
+}
+
+// addResource stores the resource of c, and its unique values.
+func (t *transaction) addResource(c *Command, id string, resource *Resource) {
+	resource.CreatedAt, resource.Key = t.meta.Time, c.Key
+	if t.meta.FeatureLevel >= DeleteLevel {
+		resource.Uniques = c.Uniques
+	}
+	t.keyBuffer = appendName(t.keyBuffer[:0], tableResource, c.Namespace, id)
+	t.put(t.keyBuffer, resource)
+	t.meta.Resources++
+	for _, u := range c.Uniques {
+		t.keyBuffer = appendUniqueKey(t.keyBuffer[:0], c.Namespace, u)
+		t.setOwner(t.keyBuffer, id)
+	}
 }
 
 // completedRecord returns the record of a request that gets its response at once, without a claim.
@@ -78,30 +118,14 @@ func (t *transaction) completedRecord(c *Command, response *Response) *Record {
 	return rec
 }
 
-// duplicateOf returns the id of another resource that has a unique value of c, and the field of that value, or "".
-// The resource of c itself may exist already, and does not count.
-func (t *transaction) duplicateOf(c *Command) (id, field string, _ error) {
+// refuseDuplicate returns the 409 for c if a resource other than except has one of its unique values, and otherwise nil.
+func (t *transaction) refuseDuplicate(c *Command, except string) (*Response, error) {
 	for _, u := range c.Uniques {
-		if id, err := ownerOf(t.batch, c.Namespace, u); id != "" && id != c.ResourceId || err != nil {
-			return id, u.Field, err
+		if id, err := t.view().ownerOf(c.Namespace, u, except); id != "" || err != nil {
+			return t.duplicateResponse(id, u.Field), err
 		}
 	}
-	return "", "", nil
-}
-
-// addResource stores the resource and its unique values. The buffer t.keyBuffer must hold the key of
-// the resource in the store.
-func (t *transaction) addResource(c *Command) {
-	resource := &Resource{Body: c.Response.Body, Encoding: c.Response.Encoding, Size: c.Response.Size, CreatedAt: t.meta.Time, Key: c.Key}
-	if t.meta.FeatureLevel >= DeleteLevel {
-		resource.Uniques = c.Uniques
-	}
-	t.put(t.keyBuffer, resource)
-	t.meta.Resources++
-	for _, u := range c.Uniques {
-		t.keyBuffer = appendUniqueKey(t.keyBuffer[:0], c.Namespace, u)
-		t.setOwner(t.keyBuffer, c.ResourceId)
-	}
+	return nil, nil
 }
 
 // duplicateResponse is the response to a create with a value that resource id already has in a unique field.
@@ -111,4 +135,10 @@ func (t *transaction) duplicateResponse(id, field string) *Response {
 		members, _ = jsontext.AppendQuote(append(members, `,"field":`...), field) // the error only reports replaced bytes
 	}
 	return refusal("duplicate-resource", "A resource with the same unique field exists", "another resource has the same value of a unique field", string(members))
+}
+
+// goneResponse is the response to a replace of resource id, which does not exist.
+func goneResponse(id string) *Response {
+	return refusal("resource-gone", "The resource to replace does not exist",
+		"the resource was deleted or replaced, has expired, or never existed in this namespace", fmt.Sprintf(`,"resource_id":"%s"`, id))
 }

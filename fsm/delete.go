@@ -1,70 +1,64 @@
 package fsm
 
-import (
-	"bytes"
-	"slices"
-)
-
-// Keys expire, and resources do not: only DELETE_RESOURCE removes one. While the key lives, a retry of
-// the create must still get its response, whose body is stored with the resource. So that body moves to
-// the key's record, and expires with it. For example, with a ttl of 24 h:
+// deleteResource applies DELETE_RESOURCE, which ends a resource (end.go). It is OK also if the resource has
+// ended before, so a copy of c needs no care.
 //
-//	Mon 12:00  k creates r1, with the unique email a@example.com
-//	Mon 13:00  r1 is deleted. Another key can now create a resource with that email
-//	Mon 14:00  a retry of k gets the response of 12:00, and creates nothing
-//	Tue 12:00  k expires, and nothing of r1 is left
-//
-// With Command.Erase, the body is dropped instead, and the retry at 14:00 gets 410.
-
-// deleteResource removes a resource and its unique values. A plain delete is OK also if there is no such resource,
-// so a copy of c needs no care. An erasing one is not: an earlier delete may have left the body with the key.
+// With Command.Erase the row goes at once, and retries of the create get 410. An erase is OK only if the data is
+// certainly gone. Without a row, that takes an id that this cluster has issued in this namespace (id.go).
 func (t *transaction) deleteResource(c *Command) (*Outcome, error) {
-	key := appendName(nil, tableResource, c.Namespace, c.ResourceId)
-	resource, err := readStored[Resource](t.batch, key)
+	r, err := readRow(t.batch, c.Namespace, c.ResourceId)
+	indexed := r.resource != nil && !r.end.retired()
 	switch {
 	case err != nil:
 		return nil, err
-	case resource == nil && c.Erase:
-		return &Outcome{Code: Code_NOT_FOUND}, nil
-	case resource == nil:
-		return done(), nil
-	case c.UniqueVersion != t.meta.UniqueVersion:
+	case indexed && c.UniqueVersion != t.meta.UniqueVersion: // c may lack values (unique.go)
 		return &Outcome{Code: Code_OUTDATED}, nil
+	case t.meta.FeatureLevel < FollowLevel:
+		return t.deleteWithCopy(c, r)
+	case !c.Erase && indexed:
+		return done(), t.endRow(r, c.Uniques)
+	case !c.Erase:
+		return done(), nil
+	case r.resource == nil && r.end == nil && !t.meta.hasIssued(c.Namespace, c.ResourceId):
+		return &Outcome{Code: Code_NOT_FOUND}, nil
+	case r.resource == nil:
+		t.batch.Erase(r.key, t.meta.AppliedIndex) // the store's files may still have the row
+		return done(), nil
 	}
-	if err := t.detachRecord(c, resource.Key); err != nil {
+	if err := t.detachRecord(r, true /* erase */); err != nil {
 		return nil, err
 	}
-	for _, u := range slices.Concat(resource.Uniques, c.Uniques) { // those of its create, and those that a build has added
-		if err := t.unindex(c.Namespace, u, c.ResourceId); err != nil {
-			return nil, err
-		}
-	}
-	for _, f := range t.meta.UniqueFields {
-		f.Stuck = f.Stuck && !bytes.Equal(f.Cursor, key)
-	}
-	t.batch.Delete(key)
-	if c.Erase {
-		t.batch.Erase(key, t.meta.AppliedIndex)
-	}
-	t.meta.Resources--
-	return done(), nil
+	return done(), t.eraseRow(r, c.Uniques)
 }
 
-// detachRecord makes sure that the record of key no longer refers to the resource that c deletes.
-func (t *transaction) detachRecord(c *Command, key string) error {
-	s, err := t.slot(c.Namespace, key)
+// eraseRow removes a row, and has it purged from the store's files. No record may refer to it afterwards.
+// An id from below FollowLevel keeps an End for good, by which a later erase knows that there is no copy.
+func (t *transaction) eraseRow(r row, built []*Unique) error {
+	t.removeRow(r)
+	t.batch.Erase(r.key, t.meta.AppliedIndex)
+	if !r.resource.DataOnly {
+		t.put(endKey(r.key), &End{At: t.meta.Time})
+	}
+	if r.end.retired() {
+		return nil
+	}
+	return t.retire(r, built)
+}
+
+// detachRecord makes sure that no record refers to a row. The record of its create gets a copy of the body, unless erase is set.
+func (t *transaction) detachRecord(r row, erase bool) error {
+	s, err := t.slot(r.namespace(), r.resource.Key)
 	switch {
 	case err != nil:
 		return err
 	case s.rec == nil && s.was.state != State_ABSENT: // expired, but a reader with an earlier time would still follow it
 		return t.remove(s)
-	case s.rec.GetResourceId() != c.ResourceId: // the key is gone, or was used again
+	case s.rec.GetResourceId() != r.resource.Id: // the key is gone, or was used again
 		return nil
-	}
-	if c.Erase {
+	case erase:
 		s.rec.Response = NewDroppedResponse(int(s.rec.Response.GetStatus()), nil)
-	} else if err := fillBody(t.batch, c.Namespace, s.rec); err != nil {
-		return err
+	default:
+		s.rec.Fill(r.resource)
 	}
 	s.rec.ResourceId = ""
 	return t.save(s)

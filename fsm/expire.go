@@ -51,8 +51,8 @@ func (x *Record) AsOf(now int64) *Record {
 	return x
 }
 
-// The due index (tableDue) lists leases, records and remembered commands (copies.go) by the time at
-// which they expire. An entry is "due" once that time has come. The leader asks Machine.Due whether
+// The due index (tableDue) lists leases, records, resources (end.go) and remembered commands (copies.go) by
+// the time at which they expire. An entry is "due" once that time has come. The leader asks Machine.Due whether
 // one is, and then puts an EXPIRE command into the log, which every node applies with expire.
 
 // expire handles up to c.Limit due entries, the earliest first: claims become unknown, and all else
@@ -63,12 +63,20 @@ func (t *transaction) expire(c *Command) (*Outcome, error) {
 	if err != nil {
 		return nil, err
 	}
+	o, resources := done(), t.meta.Resources
+	t.swept = 0
 	for _, entry := range due {
+		if t.swept >= maxSwept {
+			t.lowerDueFrom(entry.Key)
+			break
+		}
 		if err := t.sweep(entry); err != nil {
 			return nil, err
 		}
+		o.Count++
 	}
-	return &Outcome{Code: Code_OK, Count: uint32(len(due))}, t.listOlderBlocked()
+	o.ExpiredResources = uint32(resources - t.meta.Resources)
+	return o, t.listOlderBlocked()
 }
 
 // dueEntries returns up to limit entries that are due now, and advances dueFrom past them. If that is all
@@ -106,6 +114,8 @@ func (t *transaction) sweep(entry Pair) error {
 			return nil
 		}
 		return t.sweepRecord(at, target)
+	case tableResource:
+		return t.sweepResource(at, target)
 	case tableDone: // a remembered command
 		d, err := readStored[Done](t.batch, target)
 		if err != nil {

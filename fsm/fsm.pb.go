@@ -555,7 +555,7 @@ const (
 	Code_GRANTED Code = 1
 	// The record was completed before; record has the response if that is small.
 	Code_REPLAY Code = 2
-	// The create ran, by this request.
+	// The create ran, by this request. From level 10 on, record lacks the data, which the sender has.
 	Code_CREATED Code = 3
 	// Another attempt holds the key.
 	Code_IN_FLIGHT Code = 4
@@ -577,7 +577,7 @@ const (
 	// The command is not valid: nothing was changed.
 	Code_REFUSED Code = 12
 	// The claim follows the rules of an earlier level (see Command.level), or the command has another
-	// unique_version than the cluster: nothing was changed.
+	// unique_version than the cluster, or the create has the form of another level: nothing was changed.
 	Code_OUTDATED Code = 13
 	// This claim was refused, as the caller has made the same purchase under another key. record has
 	// the response. Without a record, nothing was changed: the claim waits for that other request.
@@ -718,7 +718,9 @@ type Response struct {
 	// SHA-256 over status, headers and uncompressed body.
 	Digest []byte `protobuf:"bytes,6,opt,name=digest,proto3" json:"digest,omitempty"`
 	// The body was too large, or a stream, and was not kept. Or an operator has erased it.
-	BodyDropped   bool `protobuf:"varint,7,opt,name=body_dropped,json=bodyDropped,proto3" json:"body_dropped,omitempty"`
+	BodyDropped bool `protobuf:"varint,7,opt,name=body_dropped,json=bodyDropped,proto3" json:"body_dropped,omitempty"`
+	// body and size are those of a resource's data, and this is its id (resource.go). Never stored.
+	DataOf        string `protobuf:"bytes,8,opt,name=data_of,json=dataOf,proto3" json:"data_of,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -802,6 +804,13 @@ func (x *Response) GetBodyDropped() bool {
 	return false
 }
 
+func (x *Response) GetDataOf() string {
+	if x != nil {
+		return x.DataOf
+	}
+	return ""
+}
+
 // Unique is a value that only one resource of a namespace may have.
 type Unique struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -870,7 +879,9 @@ type UniqueField struct {
 	// When the build began. A later resource was indexed by its create.
 	Since int64 `protobuf:"varint,6,opt,name=since,proto3" json:"since,omitempty"`
 	// The resource at the cursor has too many values, so the build cannot continue.
-	Stuck         bool `protobuf:"varint,7,opt,name=stuck,proto3" json:"stuck,omitempty"`
+	Stuck bool `protobuf:"varint,7,opt,name=stuck,proto3" json:"stuck,omitempty"`
+	// From level 10 on: the name is an expression, such as lower(email). Otherwise all of it is a path.
+	Expression    bool `protobuf:"varint,8,opt,name=expression,proto3" json:"expression,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -950,6 +961,13 @@ func (x *UniqueField) GetSince() int64 {
 func (x *UniqueField) GetStuck() bool {
 	if x != nil {
 		return x.Stuck
+	}
+	return false
+}
+
+func (x *UniqueField) GetExpression() bool {
+	if x != nil {
+		return x.Expression
 	}
 	return false
 }
@@ -1765,7 +1783,7 @@ type Command struct {
 	Retry bool `protobuf:"varint,14,opt,name=retry,proto3" json:"retry,omitempty"`
 	// FORGET: remove the record even if it is claimed.
 	Force bool `protobuf:"varint,15,opt,name=force,proto3" json:"force,omitempty"`
-	// CREATE and DELETE_RESOURCE
+	// DELETE_RESOURCE. CREATE, below level 10: the id that the sender has chosen, and put into response.
 	ResourceId string `protobuf:"bytes,16,opt,name=resource_id,json=resourceId,proto3" json:"resource_id,omitempty"`
 	// CREATE: the values of the resource in the unique fields. DELETE_RESOURCE: those that it may not list itself.
 	Uniques []*Unique `protobuf:"bytes,17,rep,name=uniques,proto3" json:"uniques,omitempty"`
@@ -1821,7 +1839,19 @@ type Command struct {
 	// INDEX_UNIQUE
 	Step *UniqueStep `protobuf:"bytes,38,opt,name=step,proto3" json:"step,omitempty"`
 	// DELETE_RESOURCE, from level 9 on: also erase the response to the create, whose key is in key.
-	Erase         bool `protobuf:"varint,39,opt,name=erase,proto3" json:"erase,omitempty"`
+	Erase bool `protobuf:"varint,39,opt,name=erase,proto3" json:"erase,omitempty"`
+	// CREATE, from level 10 on: the data, from NewResource. The state machine chooses the id (id.go).
+	Resource *Resource `protobuf:"bytes,40,opt,name=resource,proto3" json:"resource,omitempty"`
+	// CREATE, from level 10 on: the id of a resource that ends if this one is stored, and the values that
+	// a DELETE_RESOURCE of it would have in uniques.
+	Replaces        string    `protobuf:"bytes,41,opt,name=replaces,proto3" json:"replaces,omitempty"`
+	ReplacedUniques []*Unique `protobuf:"bytes,42,rep,name=replaced_uniques,json=replacedUniques,proto3" json:"replaced_uniques,omitempty"`
+	// CREATE, from level 10 on: how long the resource lasts. 0: until it is deleted.
+	ExpiresIn int64 `protobuf:"varint,43,opt,name=expires_in,json=expiresIn,proto3" json:"expires_in,omitempty"`
+	// ADD_UNIQUE, from level 10 on, and the FEATURE_LEVEL that reaches 10: the unique fields whose names are expressions.
+	Expressions []string `protobuf:"bytes,44,rep,name=expressions,proto3" json:"expressions,omitempty"`
+	// The FEATURE_LEVEL that reaches 10: no stored id has a later time.
+	LatestIdTime  int64 `protobuf:"varint,45,opt,name=latest_id_time,json=latestIdTime,proto3" json:"latest_id_time,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2122,6 +2152,48 @@ func (x *Command) GetErase() bool {
 	return false
 }
 
+func (x *Command) GetResource() *Resource {
+	if x != nil {
+		return x.Resource
+	}
+	return nil
+}
+
+func (x *Command) GetReplaces() string {
+	if x != nil {
+		return x.Replaces
+	}
+	return ""
+}
+
+func (x *Command) GetReplacedUniques() []*Unique {
+	if x != nil {
+		return x.ReplacedUniques
+	}
+	return nil
+}
+
+func (x *Command) GetExpiresIn() int64 {
+	if x != nil {
+		return x.ExpiresIn
+	}
+	return 0
+}
+
+func (x *Command) GetExpressions() []string {
+	if x != nil {
+		return x.Expressions
+	}
+	return nil
+}
+
+func (x *Command) GetLatestIdTime() int64 {
+	if x != nil {
+		return x.LatestIdTime
+	}
+	return 0
+}
+
 // Entry is the payload of one log entry: many commands, applied in order.
 type Entry struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
@@ -2201,8 +2273,8 @@ type Record struct {
 	// When the record expires. 0 while claimed.
 	ExpiresAt int64     `protobuf:"varint,14,opt,name=expires_at,json=expiresAt,proto3" json:"expires_at,omitempty"`
 	Response  *Response `protobuf:"bytes,15,opt,name=response,proto3" json:"response,omitempty"`
-	// The resource whose body the response has. The body is stored once, with the resource.
-	// Deleting the resource moves the body here, and clears this field.
+	// The resource whose body the response has. The body is stored once, with the resource. An erase
+	// clears this field. So does a delete below level 10, which moves the body here.
 	ResourceId string `protobuf:"bytes,16,opt,name=resource_id,json=resourceId,proto3" json:"resource_id,omitempty"`
 	// The holder reported that it does not know the outcome. Otherwise a record is UNKNOWN because its
 	// lease expired.
@@ -2622,7 +2694,12 @@ type Resource struct {
 	// The key under which it was created.
 	Key string `protobuf:"bytes,5,opt,name=key,proto3" json:"key,omitempty"`
 	// From level 8 on: its unique values, which are deleted with it.
-	Uniques       []*Unique `protobuf:"bytes,6,rep,name=uniques,proto3" json:"uniques,omitempty"`
+	Uniques []*Unique `protobuf:"bytes,6,rep,name=uniques,proto3" json:"uniques,omitempty"`
+	// From level 10 on: body and size are those of the data, without the id.
+	DataOnly bool `protobuf:"varint,7,opt,name=data_only,json=dataOnly,proto3" json:"data_only,omitempty"`
+	// Readers get these two, which are stored in the row's key and in its End. 0: it does not expire.
+	Id            string `protobuf:"bytes,8,opt,name=id,proto3" json:"id,omitempty"`
+	ExpiresAt     int64  `protobuf:"varint,9,opt,name=expires_at,json=expiresAt,proto3" json:"expires_at,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2699,6 +2776,90 @@ func (x *Resource) GetUniques() []*Unique {
 	return nil
 }
 
+func (x *Resource) GetDataOnly() bool {
+	if x != nil {
+		return x.DataOnly
+	}
+	return false
+}
+
+func (x *Resource) GetId() string {
+	if x != nil {
+		return x.Id
+	}
+	return ""
+}
+
+func (x *Resource) GetExpiresAt() int64 {
+	if x != nil {
+		return x.ExpiresAt
+	}
+	return 0
+}
+
+// From level 10 on, End says when a resource ends. end.go has the rules.
+type End struct {
+	state protoimpl.MessageState `protogen:"open.v1"`
+	At    int64                  `protobuf:"varint,1,opt,name=at,proto3" json:"at,omitempty"`
+	// The unique values that builds have added since the create.
+	Uniques []*Unique `protobuf:"bytes,2,rep,name=uniques,proto3" json:"uniques,omitempty"`
+	// When the resource's row is removed. 0 until the resource is retired.
+	KeptUntil     int64 `protobuf:"varint,3,opt,name=kept_until,json=keptUntil,proto3" json:"kept_until,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
+}
+
+func (x *End) Reset() {
+	*x = End{}
+	mi := &file_fsm_fsm_proto_msgTypes[22]
+	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+	ms.StoreMessageInfo(mi)
+}
+
+func (x *End) String() string {
+	return protoimpl.X.MessageStringOf(x)
+}
+
+func (*End) ProtoMessage() {}
+
+func (x *End) ProtoReflect() protoreflect.Message {
+	mi := &file_fsm_fsm_proto_msgTypes[22]
+	if x != nil {
+		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
+		if ms.LoadMessageInfo() == nil {
+			ms.StoreMessageInfo(mi)
+		}
+		return ms
+	}
+	return mi.MessageOf(x)
+}
+
+// Deprecated: Use End.ProtoReflect.Descriptor instead.
+func (*End) Descriptor() ([]byte, []int) {
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{22}
+}
+
+func (x *End) GetAt() int64 {
+	if x != nil {
+		return x.At
+	}
+	return 0
+}
+
+func (x *End) GetUniques() []*Unique {
+	if x != nil {
+		return x.Uniques
+	}
+	return nil
+}
+
+func (x *End) GetKeptUntil() int64 {
+	if x != nil {
+		return x.KeptUntil
+	}
+	return 0
+}
+
 // Done is the remembered outcome of a command (see applyOnce in copies.go).
 type Done struct {
 	state         protoimpl.MessageState `protogen:"open.v1"`
@@ -2710,7 +2871,7 @@ type Done struct {
 
 func (x *Done) Reset() {
 	*x = Done{}
-	mi := &file_fsm_fsm_proto_msgTypes[22]
+	mi := &file_fsm_fsm_proto_msgTypes[23]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2722,7 +2883,7 @@ func (x *Done) String() string {
 func (*Done) ProtoMessage() {}
 
 func (x *Done) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[22]
+	mi := &file_fsm_fsm_proto_msgTypes[23]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2735,7 +2896,7 @@ func (x *Done) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Done.ProtoReflect.Descriptor instead.
 func (*Done) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{22}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{23}
 }
 
 func (x *Done) GetOutcome() *Outcome {
@@ -2778,13 +2939,18 @@ type Meta struct {
 	// ceases to be enforced.
 	UniqueFields  []*UniqueField `protobuf:"bytes,18,rep,name=unique_fields,json=uniqueFields,proto3" json:"unique_fields,omitempty"`
 	UniqueVersion uint64         `protobuf:"varint,19,opt,name=unique_version,json=uniqueVersion,proto3" json:"unique_version,omitempty"`
+	// From level 10 on: the position of the last id, and the position at which the level was reached (id.go).
+	IdPosition      uint64 `protobuf:"varint,20,opt,name=id_position,json=idPosition,proto3" json:"id_position,omitempty"`
+	FirstIdPosition uint64 `protobuf:"varint,21,opt,name=first_id_position,json=firstIdPosition,proto3" json:"first_id_position,omitempty"`
+	// From level 10 on: how many entries the due index has ever had for resources.
+	Ends          uint64 `protobuf:"varint,22,opt,name=ends,proto3" json:"ends,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Meta) Reset() {
 	*x = Meta{}
-	mi := &file_fsm_fsm_proto_msgTypes[23]
+	mi := &file_fsm_fsm_proto_msgTypes[24]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2796,7 +2962,7 @@ func (x *Meta) String() string {
 func (*Meta) ProtoMessage() {}
 
 func (x *Meta) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[23]
+	mi := &file_fsm_fsm_proto_msgTypes[24]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2809,7 +2975,7 @@ func (x *Meta) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Meta.ProtoReflect.Descriptor instead.
 func (*Meta) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{23}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{24}
 }
 
 func (x *Meta) GetAppliedIndex() uint64 {
@@ -2931,6 +3097,27 @@ func (x *Meta) GetUniqueVersion() uint64 {
 	return 0
 }
 
+func (x *Meta) GetIdPosition() uint64 {
+	if x != nil {
+		return x.IdPosition
+	}
+	return 0
+}
+
+func (x *Meta) GetFirstIdPosition() uint64 {
+	if x != nil {
+		return x.FirstIdPosition
+	}
+	return 0
+}
+
+func (x *Meta) GetEnds() uint64 {
+	if x != nil {
+		return x.Ends
+	}
+	return 0
+}
+
 type Outcome struct {
 	state protoimpl.MessageState `protogen:"open.v1"`
 	Code  Code                   `protobuf:"varint,1,opt,name=code,proto3,enum=onced.fsm.v1.Code" json:"code,omitempty"`
@@ -2950,13 +3137,15 @@ type Outcome struct {
 	// OUTCOME_UNKNOWN of a CANCEL: the request may have run after the backup from which the cluster
 	// was restored. This is the cluster's last fence. There is no record.
 	RestoredFence uint64 `protobuf:"varint,8,opt,name=restored_fence,json=restoredFence,proto3" json:"restored_fence,omitempty"`
-	unknownFields protoimpl.UnknownFields
-	sizeCache     protoimpl.SizeCache
+	// EXPIRE: how many resources it found expired.
+	ExpiredResources uint32 `protobuf:"varint,9,opt,name=expired_resources,json=expiredResources,proto3" json:"expired_resources,omitempty"`
+	unknownFields    protoimpl.UnknownFields
+	sizeCache        protoimpl.SizeCache
 }
 
 func (x *Outcome) Reset() {
 	*x = Outcome{}
-	mi := &file_fsm_fsm_proto_msgTypes[24]
+	mi := &file_fsm_fsm_proto_msgTypes[25]
 	ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 	ms.StoreMessageInfo(mi)
 }
@@ -2968,7 +3157,7 @@ func (x *Outcome) String() string {
 func (*Outcome) ProtoMessage() {}
 
 func (x *Outcome) ProtoReflect() protoreflect.Message {
-	mi := &file_fsm_fsm_proto_msgTypes[24]
+	mi := &file_fsm_fsm_proto_msgTypes[25]
 	if x != nil {
 		ms := protoimpl.X.MessageStateOf(protoimpl.Pointer(x))
 		if ms.LoadMessageInfo() == nil {
@@ -2981,7 +3170,7 @@ func (x *Outcome) ProtoReflect() protoreflect.Message {
 
 // Deprecated: Use Outcome.ProtoReflect.Descriptor instead.
 func (*Outcome) Descriptor() ([]byte, []int) {
-	return file_fsm_fsm_proto_rawDescGZIP(), []int{24}
+	return file_fsm_fsm_proto_rawDescGZIP(), []int{25}
 }
 
 func (x *Outcome) GetCode() Code {
@@ -3040,6 +3229,13 @@ func (x *Outcome) GetRestoredFence() uint64 {
 	return 0
 }
 
+func (x *Outcome) GetExpiredResources() uint32 {
+	if x != nil {
+		return x.ExpiredResources
+	}
+	return 0
+}
+
 var File_fsm_fsm_proto protoreflect.FileDescriptor
 
 const file_fsm_fsm_proto_rawDesc = "" +
@@ -3047,7 +3243,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\rfsm/fsm.proto\x12\fonced.fsm.v1\"2\n" +
 	"\x06Header\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\tR\x05value\"\xed\x01\n" +
+	"\x05value\x18\x02 \x01(\tR\x05value\"\x86\x02\n" +
 	"\bResponse\x12\x16\n" +
 	"\x06status\x18\x01 \x01(\x05R\x06status\x12.\n" +
 	"\aheaders\x18\x02 \x03(\v2\x14.onced.fsm.v1.HeaderR\aheaders\x12\x12\n" +
@@ -3055,10 +3251,11 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\bencoding\x18\x04 \x01(\x0e2\x1a.onced.fsm.v1.BodyEncodingR\bencoding\x12\x12\n" +
 	"\x04size\x18\x05 \x01(\x03R\x04size\x12\x16\n" +
 	"\x06digest\x18\x06 \x01(\fR\x06digest\x12!\n" +
-	"\fbody_dropped\x18\a \x01(\bR\vbodyDropped\"4\n" +
+	"\fbody_dropped\x18\a \x01(\bR\vbodyDropped\x12\x17\n" +
+	"\adata_of\x18\b \x01(\tR\x06dataOf\"4\n" +
 	"\x06Unique\x12\x14\n" +
 	"\x05field\x18\x01 \x01(\tR\x05field\x12\x14\n" +
-	"\x05value\x18\x02 \x01(\fR\x05value\"\xd0\x01\n" +
+	"\x05value\x18\x02 \x01(\fR\x05value\"\xf0\x01\n" +
 	"\vUniqueField\x12\x12\n" +
 	"\x04name\x18\x01 \x01(\tR\x04name\x12/\n" +
 	"\x05state\x18\x02 \x01(\x0e2\x19.onced.fsm.v1.UniqueStateR\x05state\x12\x16\n" +
@@ -3068,7 +3265,10 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"duplicates\x18\x05 \x01(\x03R\n" +
 	"duplicates\x12\x14\n" +
 	"\x05since\x18\x06 \x01(\x03R\x05since\x12\x14\n" +
-	"\x05stuck\x18\a \x01(\bR\x05stuck\"\xb2\x01\n" +
+	"\x05stuck\x18\a \x01(\bR\x05stuck\x12\x1e\n" +
+	"\n" +
+	"expression\x18\b \x01(\bR\n" +
+	"expression\"\xb2\x01\n" +
 	"\n" +
 	"UniqueStep\x12\x14\n" +
 	"\x05field\x18\x01 \x01(\tR\x05field\x12\x12\n" +
@@ -3126,8 +3326,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\bpurchase\x18\x01 \x01(\fR\bpurchase\x12\x16\n" +
 	"\x06within\x18\x02 \x01(\x03R\x06within\x12\x16\n" +
 	"\x06refuse\x18\x03 \x01(\bR\x06refuse\x12\x14\n" +
-	"\x05allow\x18\x04 \x01(\tR\x05allow\"\x94\n" +
-	"\n" +
+	"\x05allow\x18\x04 \x01(\tR\x05allow\"\x8c\f\n" +
 	"\aCommand\x12&\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x12.onced.fsm.v1.KindR\x04kind\x12\x1d\n" +
 	"\n" +
@@ -3173,7 +3372,14 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\runique_fields\x18$ \x03(\tR\funiqueFields\x12%\n" +
 	"\x0eunique_version\x18% \x01(\x04R\runiqueVersion\x12,\n" +
 	"\x04step\x18& \x01(\v2\x18.onced.fsm.v1.UniqueStepR\x04step\x12\x14\n" +
-	"\x05erase\x18' \x01(\bR\x05eraseJ\x04\b\x16\x10\x17\"7\n" +
+	"\x05erase\x18' \x01(\bR\x05erase\x122\n" +
+	"\bresource\x18( \x01(\v2\x16.onced.fsm.v1.ResourceR\bresource\x12\x1a\n" +
+	"\breplaces\x18) \x01(\tR\breplaces\x12?\n" +
+	"\x10replaced_uniques\x18* \x03(\v2\x14.onced.fsm.v1.UniqueR\x0freplacedUniques\x12\x1d\n" +
+	"\n" +
+	"expires_in\x18+ \x01(\x03R\texpiresIn\x12 \n" +
+	"\vexpressions\x18, \x03(\tR\vexpressions\x12$\n" +
+	"\x0elatest_id_time\x18- \x01(\x03R\flatestIdTimeJ\x04\b\x16\x10\x17\"7\n" +
 	"\x05Entry\x12\x12\n" +
 	"\x04time\x18\x01 \x01(\x03R\x04time\x12\x1a\n" +
 	"\bcommands\x18\x02 \x03(\fR\bcommands\"\xbb\a\n" +
@@ -3219,7 +3425,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\vSameRequest\x12\x10\n" +
 	"\x03key\x18\x01 \x01(\tR\x03key\x12\x14\n" +
 	"\x05fence\x18\x02 \x01(\x04R\x05fence\x12\x19\n" +
-	"\bended_at\x18\x03 \x01(\x03R\aendedAt\"\xcb\x01\n" +
+	"\bended_at\x18\x03 \x01(\x03R\aendedAt\"\x97\x02\n" +
 	"\bResource\x12\x12\n" +
 	"\x04body\x18\x01 \x01(\fR\x04body\x126\n" +
 	"\bencoding\x18\x02 \x01(\x0e2\x1a.onced.fsm.v1.BodyEncodingR\bencoding\x12\x12\n" +
@@ -3227,11 +3433,20 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\n" +
 	"created_at\x18\x04 \x01(\x03R\tcreatedAt\x12\x10\n" +
 	"\x03key\x18\x05 \x01(\tR\x03key\x12.\n" +
-	"\auniques\x18\x06 \x03(\v2\x14.onced.fsm.v1.UniqueR\auniques\"\\\n" +
+	"\auniques\x18\x06 \x03(\v2\x14.onced.fsm.v1.UniqueR\auniques\x12\x1b\n" +
+	"\tdata_only\x18\a \x01(\bR\bdataOnly\x12\x0e\n" +
+	"\x02id\x18\b \x01(\tR\x02id\x12\x1d\n" +
+	"\n" +
+	"expires_at\x18\t \x01(\x03R\texpiresAt\"d\n" +
+	"\x03End\x12\x0e\n" +
+	"\x02at\x18\x01 \x01(\x03R\x02at\x12.\n" +
+	"\auniques\x18\x02 \x03(\v2\x14.onced.fsm.v1.UniqueR\auniques\x12\x1d\n" +
+	"\n" +
+	"kept_until\x18\x03 \x01(\x03R\tkeptUntil\"\\\n" +
 	"\x04Done\x12/\n" +
 	"\aoutcome\x18\x01 \x01(\v2\x15.onced.fsm.v1.OutcomeR\aoutcome\x12\x1d\n" +
 	"\n" +
-	"expires_at\x18\x02 \x01(\x03R\texpiresAtJ\x04\b\x03\x10\x04\"\xdf\x04\n" +
+	"expires_at\x18\x02 \x01(\x03R\texpiresAtJ\x04\b\x03\x10\x04\"\xc0\x05\n" +
 	"\x04Meta\x12#\n" +
 	"\rapplied_index\x18\x01 \x01(\x04R\fappliedIndex\x12!\n" +
 	"\fapplied_term\x18\x02 \x01(\x04R\vappliedTerm\x12$\n" +
@@ -3251,7 +3466,11 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\ablocked\x18\x10 \x01(\x03R\ablocked\x12#\n" +
 	"\runlisted_from\x18\x11 \x01(\fR\funlistedFrom\x12>\n" +
 	"\runique_fields\x18\x12 \x03(\v2\x19.onced.fsm.v1.UniqueFieldR\funiqueFields\x12%\n" +
-	"\x0eunique_version\x18\x13 \x01(\x04R\runiqueVersionJ\x04\b\x0e\x10\x0fJ\x04\b\x0f\x10\x10\"\xfc\x01\n" +
+	"\x0eunique_version\x18\x13 \x01(\x04R\runiqueVersion\x12\x1f\n" +
+	"\vid_position\x18\x14 \x01(\x04R\n" +
+	"idPosition\x12*\n" +
+	"\x11first_id_position\x18\x15 \x01(\x04R\x0ffirstIdPosition\x12\x12\n" +
+	"\x04ends\x18\x16 \x01(\x04R\x04endsJ\x04\b\x0e\x10\x0fJ\x04\b\x0f\x10\x10\"\xa9\x02\n" +
 	"\aOutcome\x12&\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x12.onced.fsm.v1.CodeR\x04code\x12,\n" +
 	"\x06record\x18\x02 \x01(\v2\x14.onced.fsm.v1.RecordR\x06record\x12\x1a\n" +
@@ -3260,7 +3479,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x06reason\x18\x05 \x01(\tR\x06reason\x12\x14\n" +
 	"\x05count\x18\x06 \x01(\rR\x05count\x12\x16\n" +
 	"\x06former\x18\a \x01(\bR\x06former\x12%\n" +
-	"\x0erestored_fence\x18\b \x01(\x04R\rrestoredFence*\xe1\x02\n" +
+	"\x0erestored_fence\x18\b \x01(\x04R\rrestoredFence\x12+\n" +
+	"\x11expired_resources\x18\t \x01(\rR\x10expiredResources*\xe1\x02\n" +
 	"\x04Kind\x12\r\n" +
 	"\tKIND_NONE\x10\x00\x12\t\n" +
 	"\x05CLAIM\x10\x01\x12\t\n" +
@@ -3362,7 +3582,7 @@ func file_fsm_fsm_proto_rawDescGZIP() []byte {
 }
 
 var file_fsm_fsm_proto_enumTypes = make([]protoimpl.EnumInfo, 9)
-var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 25)
+var file_fsm_fsm_proto_msgTypes = make([]protoimpl.MessageInfo, 26)
 var file_fsm_fsm_proto_goTypes = []any{
 	(Kind)(0),              // 0: onced.fsm.v1.Kind
 	(Surface)(0),           // 1: onced.fsm.v1.Surface
@@ -3395,9 +3615,10 @@ var file_fsm_fsm_proto_goTypes = []any{
 	(*SameRequests)(nil),   // 28: onced.fsm.v1.SameRequests
 	(*SameRequest)(nil),    // 29: onced.fsm.v1.SameRequest
 	(*Resource)(nil),       // 30: onced.fsm.v1.Resource
-	(*Done)(nil),           // 31: onced.fsm.v1.Done
-	(*Meta)(nil),           // 32: onced.fsm.v1.Meta
-	(*Outcome)(nil),        // 33: onced.fsm.v1.Outcome
+	(*End)(nil),            // 31: onced.fsm.v1.End
+	(*Done)(nil),           // 32: onced.fsm.v1.Done
+	(*Meta)(nil),           // 33: onced.fsm.v1.Meta
+	(*Outcome)(nil),        // 34: onced.fsm.v1.Outcome
 }
 var file_fsm_fsm_proto_depIdxs = []int32{
 	9,  // 0: onced.fsm.v1.Response.headers:type_name -> onced.fsm.v1.Header
@@ -3419,28 +3640,31 @@ var file_fsm_fsm_proto_depIdxs = []int32{
 	23, // 16: onced.fsm.v1.Command.same:type_name -> onced.fsm.v1.Same
 	20, // 17: onced.fsm.v1.Command.subject:type_name -> onced.fsm.v1.Subject
 	13, // 18: onced.fsm.v1.Command.step:type_name -> onced.fsm.v1.UniqueStep
-	3,  // 19: onced.fsm.v1.Record.state:type_name -> onced.fsm.v1.State
-	1,  // 20: onced.fsm.v1.Record.surface:type_name -> onced.fsm.v1.Surface
-	2,  // 21: onced.fsm.v1.Record.on_lapse:type_name -> onced.fsm.v1.OnLapse
-	10, // 22: onced.fsm.v1.Record.response:type_name -> onced.fsm.v1.Response
-	19, // 23: onced.fsm.v1.Record.origin:type_name -> onced.fsm.v1.Origin
-	22, // 24: onced.fsm.v1.Record.note:type_name -> onced.fsm.v1.Note
-	27, // 25: onced.fsm.v1.Record.purchase:type_name -> onced.fsm.v1.Purchase
-	4,  // 26: onced.fsm.v1.Record.withheld:type_name -> onced.fsm.v1.Withheld
-	20, // 27: onced.fsm.v1.Record.subject:type_name -> onced.fsm.v1.Subject
-	29, // 28: onced.fsm.v1.SameRequests.requests:type_name -> onced.fsm.v1.SameRequest
-	5,  // 29: onced.fsm.v1.Resource.encoding:type_name -> onced.fsm.v1.BodyEncoding
-	11, // 30: onced.fsm.v1.Resource.uniques:type_name -> onced.fsm.v1.Unique
-	33, // 31: onced.fsm.v1.Done.outcome:type_name -> onced.fsm.v1.Outcome
-	15, // 32: onced.fsm.v1.Meta.nodes:type_name -> onced.fsm.v1.Node
-	12, // 33: onced.fsm.v1.Meta.unique_fields:type_name -> onced.fsm.v1.UniqueField
-	8,  // 34: onced.fsm.v1.Outcome.code:type_name -> onced.fsm.v1.Code
-	26, // 35: onced.fsm.v1.Outcome.record:type_name -> onced.fsm.v1.Record
-	36, // [36:36] is the sub-list for method output_type
-	36, // [36:36] is the sub-list for method input_type
-	36, // [36:36] is the sub-list for extension type_name
-	36, // [36:36] is the sub-list for extension extendee
-	0,  // [0:36] is the sub-list for field type_name
+	30, // 19: onced.fsm.v1.Command.resource:type_name -> onced.fsm.v1.Resource
+	11, // 20: onced.fsm.v1.Command.replaced_uniques:type_name -> onced.fsm.v1.Unique
+	3,  // 21: onced.fsm.v1.Record.state:type_name -> onced.fsm.v1.State
+	1,  // 22: onced.fsm.v1.Record.surface:type_name -> onced.fsm.v1.Surface
+	2,  // 23: onced.fsm.v1.Record.on_lapse:type_name -> onced.fsm.v1.OnLapse
+	10, // 24: onced.fsm.v1.Record.response:type_name -> onced.fsm.v1.Response
+	19, // 25: onced.fsm.v1.Record.origin:type_name -> onced.fsm.v1.Origin
+	22, // 26: onced.fsm.v1.Record.note:type_name -> onced.fsm.v1.Note
+	27, // 27: onced.fsm.v1.Record.purchase:type_name -> onced.fsm.v1.Purchase
+	4,  // 28: onced.fsm.v1.Record.withheld:type_name -> onced.fsm.v1.Withheld
+	20, // 29: onced.fsm.v1.Record.subject:type_name -> onced.fsm.v1.Subject
+	29, // 30: onced.fsm.v1.SameRequests.requests:type_name -> onced.fsm.v1.SameRequest
+	5,  // 31: onced.fsm.v1.Resource.encoding:type_name -> onced.fsm.v1.BodyEncoding
+	11, // 32: onced.fsm.v1.Resource.uniques:type_name -> onced.fsm.v1.Unique
+	11, // 33: onced.fsm.v1.End.uniques:type_name -> onced.fsm.v1.Unique
+	34, // 34: onced.fsm.v1.Done.outcome:type_name -> onced.fsm.v1.Outcome
+	15, // 35: onced.fsm.v1.Meta.nodes:type_name -> onced.fsm.v1.Node
+	12, // 36: onced.fsm.v1.Meta.unique_fields:type_name -> onced.fsm.v1.UniqueField
+	8,  // 37: onced.fsm.v1.Outcome.code:type_name -> onced.fsm.v1.Code
+	26, // 38: onced.fsm.v1.Outcome.record:type_name -> onced.fsm.v1.Record
+	39, // [39:39] is the sub-list for method output_type
+	39, // [39:39] is the sub-list for method input_type
+	39, // [39:39] is the sub-list for extension type_name
+	39, // [39:39] is the sub-list for extension extendee
+	0,  // [0:39] is the sub-list for field type_name
 }
 
 func init() { file_fsm_fsm_proto_init() }
@@ -3454,7 +3678,7 @@ func file_fsm_fsm_proto_init() {
 			GoPackagePath: reflect.TypeOf(x{}).PkgPath(),
 			RawDescriptor: unsafe.Slice(unsafe.StringData(file_fsm_fsm_proto_rawDesc), len(file_fsm_fsm_proto_rawDesc)),
 			NumEnums:      9,
-			NumMessages:   25,
+			NumMessages:   26,
 			NumExtensions: 0,
 			NumServices:   0,
 		},

@@ -12,13 +12,14 @@ import (
 
 // The state has a table of the cluster's nodes (Meta.Nodes). BIND fills it, and ADMIT and DISMISS
 // change it. A backup is restored as a new cluster: Reseat empties the table, and the next BIND
-// raises the fence (skipFences).
+// raises the fence and the ids (skipFences, skipIDs).
 
 // bind names the cluster and its first nodes. That happens once: a copy of the command changes
 // nothing, and any other is refused.
 func (t *transaction) bind(c *Command) *Outcome {
 	if !t.meta.Bound() {
 		t.meta.ClusterId, t.meta.Nodes = c.ClusterId, c.Nodes
+		t.skipIDs()
 		t.skipFences()
 		return done()
 	}

@@ -99,10 +99,14 @@ func (t *transaction) count(s State, by int64) {
 // t.dueFrom. If the new entry sorts before that, t.dueFrom moves back, or the scan would miss it.
 func (t *transaction) setDue(at int64, target, value []byte) {
 	t.dueKey = appendDueKey(t.dueKey[:0], at, target)
-	if bytes.Compare(t.dueKey, *t.dueFrom) < 0 {
-		t.dueFrom = new(bytes.Clone(t.dueKey))
-	}
+	t.lowerDueFrom(t.dueKey)
 	t.batch.Set(t.dueKey, value)
+}
+
+func (t *transaction) lowerDueFrom(entry []byte) {
+	if bytes.Compare(entry, *t.dueFrom) < 0 {
+		t.dueFrom = new(bytes.Clone(entry))
+	}
 }
 
 func (t *transaction) clearDue(at int64, target []byte) {
@@ -123,7 +127,7 @@ func fillBody(from store.Reader, namespace string, rec *Record) error {
 	if resource == nil || rec.Response == nil {
 		return store.Corrupt(key, "a record has lost its resource")
 	}
-	rec.Response.Body, rec.Response.Encoding, rec.Response.Size = resource.Body, resource.Encoding, resource.Size
+	rec.Fill(resource)
 	return nil
 }
 

@@ -22,19 +22,18 @@ const (
 // that is smaller. Call it before the response goes into the log, so that it is compressed once and
 // not on every node.
 func NewResponse(status int, headers []*Header, body []byte) *Response {
-	r := &Response{
-		Status:  int32(status),
-		Headers: headers,
-		Body:    body,
-		Size:    int64(len(body)),
-		Digest:  responseDigest(status, headers, body),
-	}
+	r := &Response{Status: int32(status), Headers: headers, Size: int64(len(body)), Digest: responseDigest(status, headers, body)}
+	r.Body, r.Encoding = compress(body)
+	return r
+}
+
+func compress(body []byte) ([]byte, BodyEncoding) {
 	if len(body) > compressAbove {
 		if z := compressor().EncodeAll(body, nil); len(z) < len(body) {
-			r.Body, r.Encoding = z, BodyEncoding_ZSTD
+			return z, BodyEncoding_ZSTD
 		}
 	}
-	return r
+	return body, BodyEncoding_IDENTITY
 }
 
 // NewDroppedResponse returns the record of a response whose body was not kept, because it was too
@@ -66,12 +65,11 @@ func responseDigest(status int, headers []*Header, body []byte) []byte {
 // Plain returns the uncompressed body. It decompresses at most Size bytes, and never more than
 // MaxBody. The bytes may be those of r, so do not change them.
 func (r *Response) Plain() ([]byte, error) {
-	return plain(r.GetBody(), r.GetEncoding(), r.GetSize())
-}
-
-// Plain returns the uncompressed body, as Response.Plain does.
-func (r *Resource) Plain() ([]byte, error) {
-	return plain(r.GetBody(), r.GetEncoding(), r.GetSize())
+	body, err := plain(r.GetBody(), r.GetEncoding(), r.GetSize())
+	if err == nil && r.GetDataOf() != "" {
+		body = encodeResource(r.DataOf, body)
+	}
+	return body, err
 }
 
 func plain(body []byte, encoding BodyEncoding, size int64) ([]byte, error) {

@@ -21,11 +21,12 @@ import (
 //	due index   k1, k2, k3
 //	readable    k1, k3        Loss.Keys is k2, which is blocked
 type Salvage struct {
-	machine *Machine
-	loss    Loss
-	lost    map[Key]bool // the keys that have got a stand-in
-	refused map[Key]bool // the keys whose response in the log was refused (see Apply)
-	gaps    []IDRange    // where the last pass could not read resources
+	machine    *Machine
+	loss       Loss
+	lost       map[Key]bool // the keys that have got a stand-in
+	refused    map[Key]bool // the keys whose response in the log was refused (see Apply)
+	unreplaced []Key        // the keys whose replace in the log was refused
+	gaps       []IDRange    // where the last pass could not read resources
 }
 
 // Loss is what a Salvage could not read.
@@ -57,7 +58,6 @@ func NewSalvage(into Store, readable iter.Seq2[Pair, error]) (*Salvage, error) {
 	s := &Salvage{machine: &Machine{store: into}, lost: map[Key]bool{}, refused: map[Key]bool{}}
 	t := &transaction{batch: into.Batch(), dueFrom: new([]byte{tableDue}), scratch: new(scratch)}
 	defer func() { t.batch.Discard() }()
-	var resources int64
 
 	// Copy all but the records, and the tables that saving a record fills.
 	err := s.pass(t, readable, func(p Pair, value any) error {
@@ -65,14 +65,6 @@ func NewSalvage(into Store, readable iter.Seq2[Pair, error]) (*Salvage, error) {
 		case *Meta:
 			t.meta = x
 			return nil
-		case *Resource:
-			resources++
-			name := splitName(p.Key)
-			for _, u := range x.Uniques { // their entries in tableUnique may be lost
-				if t.meta.GetFeatureLevel() < UniqueLevel || t.meta.UniqueField(u.Field).Enforced() { // and was not removed since
-					t.setOwner(appendUniqueKey(nil, name.Namespace, u), name.Key)
-				}
-			}
 		case *Done:
 			t.setDue(x.ExpiresAt, p.Key, nil)
 		case nil, *Record: // nil: the due index, or the table of blocked keys or of duplicates
@@ -87,12 +79,14 @@ func NewSalvage(into Store, readable iter.Seq2[Pair, error]) (*Salvage, error) {
 	case t.meta == nil:
 		return nil, ErrNoMeta
 	}
-	records := t.meta.Claimed + t.meta.Completed + t.meta.Unknown
-	s.loss.Resources = t.meta.Resources - resources
-	t.meta.Claimed, t.meta.Completed, t.meta.Unknown, t.meta.Blocked, t.meta.Resources = 0, 0, 0, 0, resources
+	records, resources := t.meta.Claimed+t.meta.Completed+t.meta.Unknown, t.meta.Resources
+	t.meta.Claimed, t.meta.Completed, t.meta.Unknown, t.meta.Blocked, t.meta.Resources = 0, 0, 0, 0, 0
 
-	// Save the records.
+	// Save the records, and the ends that only the due index has.
 	err = s.pass(t, readable, func(p Pair, value any) error {
+		if at, target, ok := splitDueKey(p.Key); ok && p.Key[0] == tableDue && target[0] == tableResource {
+			return t.recoverEnd(at, target)
+		}
 		rec, isRecord := value.(*Record)
 		if !isRecord {
 			return nil
@@ -113,8 +107,11 @@ func NewSalvage(into Store, readable iter.Seq2[Pair, error]) (*Salvage, error) {
 		return nil, err
 	}
 
-	// Block the keys that only the due index has.
-	err = s.pass(t, readable, func(p Pair, _ any) error {
+	// Index the resources, and block the keys that only the due index has.
+	err = s.pass(t, readable, func(p Pair, value any) error {
+		if resource, ok := value.(*Resource); ok {
+			return t.recoverResource(p.Key, resource)
+		}
 		at, target, ok := splitDueKey(p.Key)
 		if p.Key[0] != tableDue || !ok || target[0] != tableRecord {
 			return nil
@@ -128,6 +125,7 @@ func NewSalvage(into Store, readable iter.Seq2[Pair, error]) (*Salvage, error) {
 	if err != nil {
 		return nil, err
 	}
+	s.loss.Resources = max(resources-t.meta.Resources, 0)
 	s.loss.Unnamed = records - (t.meta.Claimed + t.meta.Completed + t.meta.Unknown)
 	if int64(len(s.loss.ResourceIDs)) < s.loss.Resources {
 		s.loss.ResourceRanges = s.gaps
@@ -136,6 +134,40 @@ func NewSalvage(into Store, readable iter.Seq2[Pair, error]) (*Salvage, error) {
 		return nil, err
 	}
 	return s, s.machine.load()
+}
+
+// recoverEnd stores the End that an entry of the due index stands for, if it is lost. Otherwise a deleted resource would return.
+func (t *transaction) recoverEnd(due int64, target []byte) error {
+	key, retired := resourceKey(target)
+	if stored, err := t.batch.Get(endKey(key)); stored != nil || err != nil {
+		return err
+	}
+	end := &End{At: due}
+	if retired {
+		end = &End{At: t.meta.Time, KeptUntil: due}
+	}
+	t.put(endKey(key), end)
+	return nil
+}
+
+// recoverResource counts a readable resource, and writes its entries in the due index and in tableUnique, which may be lost.
+func (t *transaction) recoverResource(key []byte, resource *Resource) error {
+	end, err := readStored[End](t.batch, endKey(key))
+	if end != nil {
+		at, target := end.due(key)
+		t.setDue(at, target, nil)
+	}
+	if !end.retired() {
+		t.meta.Resources++
+	}
+	name := splitName(key)
+	for _, u := range resource.Uniques {
+		enforced := t.meta.FeatureLevel < UniqueLevel || t.meta.UniqueField(u.Field).Enforced() // and not removed since
+		if enforced && !end.reached(t.meta.Time) {
+			t.setOwner(appendUniqueKey(nil, name.Namespace, u), name.Key)
+		}
+	}
+	return err
 }
 
 // salvageBatch is how many bytes a pass reads between two commits.
@@ -213,7 +245,7 @@ func (s *Salvage) Meta() *Meta { return s.machine.Meta() }
 
 // Apply applies the next entry of the node's log. It may have another effect than it had in the cluster: a
 // stand-in refuses a claim that was granted, so later claims get other fences, and their responses are
-// refused. Finish blocks these keys too.
+// refused. So is the replace of a lost resource. Finish blocks these keys too.
 func (s *Salvage) Apply(e LogEntry) error {
 	applied, err := s.machine.Apply([]LogEntry{e})
 	if err != nil || len(applied.Outcomes[0]) == 0 {
@@ -221,10 +253,11 @@ func (s *Salvage) Apply(e LogEntry) error {
 	}
 	_, commands, _ := decodeEntry(e.Data) // Apply has decoded the entry and its commands
 	for i, o := range applied.Outcomes[0] {
-		if o.Code != Code_STALE_FENCE && o.Code != Code_NOT_FOUND {
-			continue
-		}
-		if c, _ := CheckCommand(commands[i]); c.Kind == Kind_COMPLETE || c.Kind == Kind_RESOLVE && !c.Retry {
+		switch c, _ := CheckCommand(commands[i]); {
+		case c.Replaces != "" && o.Code == Code_CREATED && o.Record.ResourceId == "":
+			s.unreplaced = append(s.unreplaced, Key{c.Namespace, c.Key})
+		case o.Code != Code_STALE_FENCE && o.Code != Code_NOT_FOUND:
+		case c.Kind == Kind_COMPLETE || c.Kind == Kind_RESOLVE && !c.Retry:
 			s.refused[Key{c.Namespace, c.Key}] = true
 		}
 	}
@@ -237,6 +270,14 @@ func (s *Salvage) Finish() (Loss, error) {
 	defer t.batch.Discard()
 	if len(s.lost) > 0 || s.loss.Unnamed > 0 { // otherwise each entry has had the effect that it had in the cluster
 		maps.Copy(s.lost, s.refused)
+	}
+	if len(s.lost) > 0 || s.loss.Resources > 0 {
+		for _, k := range s.unreplaced {
+			s.lost[k] = true
+			if err := t.replace(k, standIn(t.meta, 0)); err != nil {
+				return Loss{}, err
+			}
+		}
 	}
 	for _, k := range slices.SortedFunc(maps.Keys(s.lost), Key.compare) {
 		slot, err := t.slot(k.Namespace, k.Key)

@@ -13,7 +13,7 @@ import "encoding/binary"
 //
 // Nothing checks such an entry, so a wrong one would remove a live key. It stays right because a record that is
 // standalone remains so until its deadline moves or it is removed, and both delete the entry. That also holds under
-// releases up to 0.10.0, which ignore the value. Only ERASE and DELETE_RESOURCE change such a record and keep its
+// releases up to 0.10.0, which ignore the value. Only ERASE and DELETE_RESOURCE can change such a record and keep its
 // deadline. They change only its response, so an older release leaves only a wrong size, which is harmless.
 
 // standalone excludes withheld records (withheld.go), although no other table names them. A refused duplicate

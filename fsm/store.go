@@ -22,7 +22,7 @@ const (
 	tableDue      = 'd' // lists what expires next: time, its key in the store → nothing, or a size (standalone.go)
 	tableExtra    = 'e' // the further resources that have a value of tableUnique: field, namespace, hash of the value, id → nothing
 	tableMeta     = 'm' // time, nodes and counters of the cluster: nothing → Meta
-	tableResource = 'o' // what POST /create has made: namespace, id → Resource
+	tableResource = 'o' // what POST /create has made: namespace, id → Resource. With a NUL after the id → End (end.go)
 	tablePurchase = 'p' // finds one order that was sent under two keys (same.go): namespace, its hash → SameRequests
 	tableRecord   = 'r' // what became of each key: namespace, key → Record
 	tableSubject  = 's' // finds a record after its caller has renewed a JWT (subject.go): caller, key, perhaps a fingerprint → SubjectEntry
@@ -43,6 +43,12 @@ func appendName(b []byte, table byte, namespace, name string) []byte {
 	b = append(b, 0)
 	return append(b, name...)
 }
+
+// endKey returns the key of a resource's End, which directly follows the resource in a scan.
+func endKey(resource []byte) []byte { return append(slices.Clip(resource), 0) }
+
+// resourceKey returns the key of the resource for a key of tableResource, and whether that is an endKey.
+func resourceKey(key []byte) (_ []byte, isEnd bool) { return bytes.CutSuffix(key, []byte{0}) }
 
 // splitName is the inverse of appendName.
 func splitName(key []byte) Key {
@@ -170,6 +176,9 @@ func openStored(p Pair) (any, error) {
 		m = new(Record)
 	case tableResource:
 		m = new(Resource)
+		if _, isEnd := resourceKey(p.Key); isEnd {
+			m = new(End)
+		}
 	case tableDone:
 		m = new(Done)
 	case tablePurchase:

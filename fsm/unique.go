@@ -36,12 +36,14 @@ func (x *UniqueField) Enforced() bool { return x != nil && x.State != UniqueStat
 func (x *UniqueField) Precedes(r *Resource) bool { return x.Enforced() && r.CreatedAt > x.Since }
 
 // addUnique begins to build a field, unless the cluster has it already.
-func (t *transaction) addUnique(name string) *Outcome {
+func (t *transaction) addUnique(name string, expression bool) *Outcome {
 	switch f := t.meta.UniqueField(name); {
 	case t.meta.FeatureLevel < UniqueLevel:
 		return refused("the cluster is below feature level 9")
+	case t.meta.FeatureLevel < FollowLevel && expression:
+		return refused("the cluster is below feature level 10")
 	case f == nil:
-		t.listUnique(name, UniqueState_BUILDING)
+		t.listUnique(name, UniqueState_BUILDING).Expression = expression
 	case !f.Enforced():
 		return refused("the field is being removed")
 	}
@@ -60,8 +62,21 @@ func (t *transaction) inheritUnique(c *Command) {
 	}
 }
 
+// adoptExpressions gives fields their new meaning, when the cluster reaches FollowLevel. Until then lower(email) was a
+// path, which matched nothing. The stored resources are indexed again, and no create waits for that.
+func (t *transaction) adoptExpressions(names []string) {
+	for _, name := range names {
+		if f := t.meta.UniqueField(name); f.Enforced() {
+			if f.Expression = true; t.meta.Resources > 0 {
+				f.beginSteps(UniqueState_CHECKING, t.meta.Time)
+			}
+			t.meta.UniqueVersion++
+		}
+	}
+}
+
 // listUnique puts a new field on the list. Without resources there is nothing to build.
-func (t *transaction) listUnique(name string, state UniqueState) {
+func (t *transaction) listUnique(name string, state UniqueState) *UniqueField {
 	f := &UniqueField{Name: name, State: UniqueState_COMPLETE_INDEX}
 	if t.meta.Resources > 0 {
 		f.beginSteps(state, t.meta.Time)
@@ -69,6 +84,7 @@ func (t *transaction) listUnique(name string, state UniqueState) {
 	i, _ := t.meta.searchUniqueField(name)
 	t.meta.UniqueFields = slices.Insert(t.meta.UniqueFields, i, f)
 	t.meta.UniqueVersion++
+	return f
 }
 
 // removeUnique ends the enforcement of a field, and begins to delete its entries.

@@ -2,7 +2,9 @@ package fsm
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
+	"iter"
 	"slices"
 
 	"github.com/onced/onced/fsm/store"
@@ -18,12 +20,13 @@ import (
 //	r3 is deleted    r2
 //	r2 is deleted                  the address is free
 //
-// An entry of tableUnique from below UniqueLevel can outlive its resource. It then counts as absent.
+// An entry counts as absent if its resource has ended. It stays until the sweep after an expiry, and for good if it is
+// from below UniqueLevel.
 
 // index adds a value of a resource. It changes nothing if the index has it already. Of two resources, the one with the lower
 // id is the older, and becomes the owner: an operator who deletes the duplicates must keep the original.
 func (t *transaction) index(f *UniqueField, namespace string, u *Unique, id string) error {
-	owner, err := ownerOf(t.batch, namespace, u)
+	owner, err := t.view().ownerOf(namespace, u, "")
 	if err != nil || owner == id {
 		return err
 	}
@@ -55,7 +58,10 @@ func (t *transaction) unindex(namespace string, u *Unique, id string) error {
 	}
 	heir := ""
 	if f.GetDuplicates() > 0 { // saves a scan
-		if heir, err = firstExtra(t.batch, namespace, u, owner); err != nil {
+		for heir, err = range extrasOf(t.batch, namespace, u, owner) { // also one that has expired: its sweep passes the value on
+			break
+		}
+		if err != nil {
 			return err
 		}
 	}
@@ -97,29 +103,47 @@ func storedOwner(from store.Reader, key []byte) (string, error) {
 	return string(id), err
 }
 
-// firstExtra returns the lowest id among the duplicates with a value, or "". Their ids are above that of the
-// stored owner, so the scan starts there. Below it are the tombstones of all former owners, which the store would read.
-func firstExtra(from store.Reader, namespace string, u *Unique, owner string) (string, error) {
-	prefix := extraKey(namespace, u, "")
-	for p, err := range from.Scan(extraKey(namespace, u, owner+"\x00"), extraKey(namespace, u, "\xff")) {
+// extrasOf yields the ids of the duplicates with a value, in ascending order. They are above that of the stored
+// owner, so the scan starts there. Below it are the tombstones of all former owners, which the store would read.
+func extrasOf(from store.Reader, namespace string, u *Unique, owner string) iter.Seq2[string, error] {
+	return func(yield func(string, error) bool) {
+		prefix := extraKey(namespace, u, "")
+		for p, err := range from.Scan(extraKey(namespace, u, owner+"\x00"), extraKey(namespace, u, "\xff")) {
+			if !yield(string(bytes.TrimPrefix(p.Key, prefix)), err) {
+				return
+			}
+		}
+	}
+}
+
+// firstExtra returns the first of extrasOf that exists, other than except, or "".
+func (v view) firstExtra(namespace string, u *Unique, owner, except string) (string, error) {
+	if f := v.meta.UniqueField(u.Field); f.Enforced() && f.Duplicates == 0 { // saves a scan
+		return "", nil
+	}
+	for id, err := range extrasOf(v.from, namespace, u, owner) {
 		if err != nil {
 			return "", err
 		}
-		return string(p.Key[len(prefix):]), nil
+		if exists, err := v.exists(namespace, id); exists && id != except || err != nil {
+			return id, err
+		}
 	}
 	return "", nil
 }
 
-// ownerOf returns the id of a resource that has a value, or "" if the value is free.
-func ownerOf(from store.Reader, namespace string, u *Unique) (string, error) {
-	owner, err := storedOwner(from, appendUniqueKey(nil, namespace, u))
+// ownerOf returns the id of a resource other than except that has a value, or "" if there is none.
+func (v view) ownerOf(namespace string, u *Unique, except string) (string, error) {
+	owner, err := storedOwner(v.from, appendUniqueKey(nil, namespace, u))
 	if err != nil || owner == "" {
 		return "", err
 	}
-	if resource, err := from.Get(appendName(nil, tableResource, namespace, owner)); resource != nil || err != nil {
-		return owner, err
+	if owner != except {
+		if exists, err := v.exists(namespace, owner); exists || err != nil {
+			return owner, err
+		}
 	}
-	return firstExtra(from, namespace, u, owner)
+	return v.firstExtra(namespace, u, owner, except)
 }
 
 // Owners returns the ids that the index has for a value: the owner, and the first duplicate. They are only
@@ -127,8 +151,8 @@ func ownerOf(from store.Reader, namespace string, u *Unique) (string, error) {
 func (m *Machine) Owners(namespace string, u *Unique) (ids []string, err error) {
 	var extra string
 	owner, err := storedOwner(m.store, appendUniqueKey(nil, namespace, u))
-	if owner != "" && m.Meta().UniqueField(u.Field).GetDuplicates() > 0 {
-		extra, err = firstExtra(m.store, namespace, u, owner)
+	if owner != "" {
+		extra, err = m.view().firstExtra(namespace, u, owner, "")
 	}
 	if err != nil {
 		return nil, fmt.Errorf("look up unique value: %w", err)
@@ -157,11 +181,12 @@ func (m *Machine) Duplicates(field string, after []byte, limit int) (listed []Du
 		if !ok {
 			return nil, false, store.Corrupt(p.Key, "a duplicate names no resource")
 		}
-		owner, err := ownerOf(m.store, namespace, u)
-		if err != nil {
+		owner, err := m.view().ownerOf(namespace, u, "")
+		exists, failure := m.view().exists(namespace, id)
+		if err := cmp.Or(err, failure); err != nil {
 			return nil, false, fmt.Errorf("list duplicates: %w", err)
 		}
-		if owner != id && owner != "" { // otherwise a delete has just resolved it
+		if exists && owner != id && owner != "" { // otherwise one of the two has just ended
 			listed = append(listed, Duplicate{namespace, id, owner, bytes.Clone(p.Key[len(prefix):])})
 		}
 	}

@@ -55,28 +55,24 @@ func (m *Machine) NextUniqueStep(field string, r StepReader) (*Command, error) {
 // do not count towards the size. Otherwise a build would never catch up with a busy cluster.
 func (m *Machine) readResources(step *UniqueStep, f *UniqueField, r StepReader) error {
 	size := 0
-	for p, err := range yielding(m.store.Scan(step.From, []byte{tableResource + 1})) {
+	for row, err := range m.existing(step.From, []byte{tableResource + 1}) {
 		if err != nil {
 			return err
 		}
 		if size >= r.Size || step.Visited > 0 && r.TimeIsUp() {
-			step.To = bytes.Clone(p.Key)
+			step.To = row.key
 			return nil
 		}
-		resource, err := openAs[Resource](p)
-		if err != nil {
-			return err
-		}
-		if !f.Precedes(resource) {
-			uniques, err := r.ValuesOf(resource, f.Name)
+		if !f.Precedes(row.resource) {
+			uniques, err := r.ValuesOf(row.resource, f.Name)
 			if errors.Is(err, ErrTooManyValues) {
-				step.To, step.Stuck = bytes.Clone(p.Key), true
+				step.To, step.Stuck = row.key, true
 				return nil
 			}
 			if err != nil {
 				return err
 			}
-			step.add(splitName(p.Key), uniques)
+			step.add(splitName(row.key), uniques)
 			size += max(len(uniques), 1)
 		}
 		step.Visited++
@@ -160,20 +156,26 @@ func (t *transaction) applyStep(c *Command) (*Outcome, error) {
 	return done(), nil
 }
 
-// indexResources indexes the resources of a step, except those that were deleted since the leader has read them.
+// indexResources indexes the resources of a step, except those that have ended since the leader has read them.
 func (t *transaction) indexResources(step *UniqueStep, f *UniqueField) error {
 	for _, r := range step.Resources {
-		stored, err := t.batch.Get(appendName(nil, tableResource, r.Namespace, r.Id))
+		exists, err := t.view().exists(r.Namespace, r.Id)
 		if err != nil {
 			return err
 		}
-		if stored == nil {
+		if !exists {
 			continue
 		}
+		var uniques []*Unique
 		for _, value := range r.Values {
-			if err := t.index(f, r.Namespace, &Unique{Field: f.Name, Value: value}, r.Id); err != nil {
+			u := &Unique{Field: f.Name, Value: value}
+			if err := t.index(f, r.Namespace, u, r.Id); err != nil {
 				return err
 			}
+			uniques = append(uniques, u)
+		}
+		if err := t.noteBuilt(r.Namespace, r.Id, f.Name, uniques); err != nil {
+			return err
 		}
 	}
 	return nil

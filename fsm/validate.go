@@ -138,10 +138,28 @@ func (c *Command) invalidCreate() string {
 		return "a create is of the resource API"
 	case len(c.Uniques) > MaxUniques:
 		return "it has more than 64 unique fields"
+	case c.Resource != nil:
+		return cmp.Or(c.invalidData(), invalidUniques(c.Uniques), invalidUniques(c.ReplacedUniques), c.invalidCommon())
+	case c.Replaces != "" || c.ExpiresIn != 0:
+		return "a create with its own id neither replaces nor expires"
 	case c.Response == nil || c.Response.BodyDropped:
 		return "a create has a whole response"
 	}
 	return cmp.Or(c.invalidResource(), c.invalidCommon(), c.Response.invalid())
+}
+
+func (c *Command) invalidData() string {
+	switch r := c.Resource; {
+	case c.ResourceId != "" || c.Response != nil:
+		return "a create with data has neither id nor response"
+	case r.Size < 0 || r.Size > MaxBody || r.Encoding == BodyEncoding_IDENTITY && r.Size != int64(len(r.Body)):
+		return "the size is not that of the data, or is above 64 MiB"
+	case c.Replaces != "" && !isResourceID(c.Replaces):
+		return "the id to replace is not 1 to 64 letters, digits, '-' or '_'"
+	case c.ExpiresIn != 0 && (c.ExpiresIn < limits.MinLifetime.Milliseconds() || c.ExpiresIn > limits.MaxLifetime.Milliseconds()):
+		return "the resource does not last " + limits.LifetimeRange
+	}
+	return ""
 }
 
 func (c *Command) invalidResource() string {
@@ -151,7 +169,11 @@ func (c *Command) invalidResource() string {
 	case !isResourceID(c.ResourceId):
 		return "the resource id is not 1 to 64 letters, digits, '-' or '_'"
 	}
-	for _, u := range c.Uniques {
+	return invalidUniques(c.Uniques)
+}
+
+func invalidUniques(uniques []*Unique) string {
+	for _, u := range uniques {
 		if !isFieldName(u.Field) || len(u.Value) != digestSize {
 			return "a unique field is a name without NUL and 32 bytes"
 		}
@@ -202,6 +224,8 @@ func (r *Response) invalid() string {
 	switch {
 	case r == nil:
 		return "there is no response"
+	case r.DataOf != "":
+		return "the response is a resource"
 	case r.Status < 100 || r.Status > 999:
 		return "the status is not of three digits"
 	case len(r.Digest) == 0 && !r.BodyDropped, len(r.Digest) != 0 && len(r.Digest) != digestSize: // only a dropped body may lack one

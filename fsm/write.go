@@ -143,15 +143,21 @@ func (t *transaction) erase(s slot, _ *Command) (*Outcome, error) {
 		return &Outcome{Code: Code_IN_FLIGHT, Record: s.rec}, nil
 	case s.rec.State != State_COMPLETED:
 		return refused("the key has no response yet, and may get one when it is settled: settle it first"), nil
-	case s.rec.ResourceId != "":
-		return refused("the response is a resource of POST /create, so delete that first: DELETE /resources/" + s.rec.ResourceId), nil
 	case s.rec.Withheld != Withheld_NOT_WITHHELD:
 		return o, nil
-	}
-	t.batch.Erase(t.recordKey, t.meta.AppliedIndex)
-	if s.rec.Surface == Surface_SURFACE_CREATE { // its deleted resource had the same body, under an id that is no longer known
+	case s.rec.ResourceId != "":
+		r, err := readRow(t.batch, s.namespace, s.rec.ResourceId)
+		if err != nil || !r.end.reached(t.meta.Time) {
+			return refused("the response is a resource of POST /create, so delete that first: DELETE /resources/" + s.rec.ResourceId), err
+		}
+		if err := t.eraseRow(r, nil); err != nil {
+			return nil, err
+		}
+		s.rec.ResourceId = ""
+	case s.rec.Surface == Surface_SURFACE_CREATE: // it may be a copy of a resource whose id is no longer known (release019.go)
 		t.batch.Erase(appendName(nil, tableResource, s.namespace, ""), t.meta.AppliedIndex)
 	}
+	t.batch.Erase(t.recordKey, t.meta.AppliedIndex)
 	s.rec.Response = NewDroppedResponse(int(s.rec.Response.GetStatus()), nil)
 	return o, t.save(s)
 }

@@ -36,7 +36,7 @@ func ResponseOf(o *fsm.Outcome) (*protocol.Response, error) {
 		return nil, fmt.Errorf("read recorded response: %w", err)
 	}
 	if response.Replayed && len(response.Body) > jsonbody.SmallBody { // the caller may keep the record, which would hold a copy of its own
-		recorded.Body, recorded.Encoding = response.Body, fsm.BodyEncoding_IDENTITY
+		recorded.Body, recorded.Encoding, recorded.DataOf = response.Body, fsm.BodyEncoding_IDENTITY, ""
 	}
 	return response, nil
 }
@@ -65,6 +65,7 @@ var (
 // could claim that of another service's response.
 type bodyID struct {
 	digest   string
+	dataOf   string
 	stored   uint64 // hash of the stored bytes
 	encoding fsm.BodyEncoding
 }
@@ -90,7 +91,7 @@ func plainShared(r *fsm.Response) ([]byte, error) {
 	if r.GetSize() <= jsonbody.SmallBody {
 		return r.Plain()
 	}
-	id := bodyID{string(r.Digest), maphash.Bytes(bodySeed, r.Body), r.Encoding}
+	id := bodyID{string(r.Digest), r.DataOf, maphash.Bytes(bodySeed, r.Body), r.Encoding}
 	if body := id.find(); body != nil { // without the lock: each request that waits there holds its own copy
 		return body, nil
 	}

@@ -209,26 +209,6 @@ func WhyBadPath(path string, allowStar bool) string {
 	return ""
 }
 
-// WhyBadUniqueField is WhyBadPath for a unique field. A list that was split at a comma inside brackets leaves half of them.
-func WhyBadUniqueField(name string) string {
-	switch {
-	case strings.Contains(name, ",") || severalNames.MatchString(name) || strings.Count(name, "[") != strings.Count(name, "]"):
-		return "it is read as a single name: add each field on its own, or for --unique write email,phone"
-	case strings.TrimSpace(name) != name:
-		return "the name begins or ends with a space: leave that out"
-	}
-	return WhyBadPath(name, true /* allowStar */)
-}
-
-// UniqueFieldWarning returns the warning for a unique field that begins with "data.", or "". Such a path is
-// not refused, because it is right for documents such as Stripe's events, which have a field named data.
-func UniqueFieldWarning(name string) string {
-	if inner, prefixed := strings.CutPrefix(name, "data."); prefixed {
-		return fmt.Sprintf("paths begin inside the data of POST /create, so %s matches only if that has another field named data: you probably mean %s", name, inner)
-	}
-	return ""
-}
-
 var (
 	// severalNames matches a list that lacks its commas. A name such as "Order ID" does not match.
 	severalNames = regexp.MustCompile(`^[a-z][\w.*]*(?:(?: *[;|] *| +)[a-z][\w.*]*)+$`)

@@ -10,10 +10,12 @@ import (
 	"time"
 )
 
-// The ranges of a key's TTL and of a claim's lease, each with its text for error messages.
+// The ranges of a key's TTL, a claim's lease and a resource's expires_in, each with its text for error messages.
 const (
 	MinTTL, MaxTTL, TTLRange       = time.Second, 720 * time.Hour, "1s to 720h"
 	MinLease, MaxLease, LeaseRange = 100 * time.Millisecond, time.Hour, "100ms to 1h"
+
+	MinLifetime, MaxLifetime, LifetimeRange = time.Second, 3650 * 24 * time.Hour, "1s to 3650d"
 )
 
 const (

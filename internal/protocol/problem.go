@@ -71,7 +71,7 @@ var (
 	RequestTimeout = define(Problem{Slug: "request-timeout", Title: "The request took too long", Status: http.StatusRequestTimeout, Retryable: true,
 		Detail: "the body did not arrive in time, and the request had no effect: send it again, or a smaller one",
 		Help:   "The body did not arrive in time, and the request had no effect. Retry it."})
-	// Cancelled, DuplicateResource and SameRequest have no Detail. They are recorded as a key's response,
+	// Cancelled, DuplicateResource, ResourceGone and SameRequest have no Detail. They are recorded as a key's response,
 	// so package fsm builds their bytes, which must never change.
 	Cancelled = define(Problem{Slug: "cancelled", Title: "The request was cancelled", Status: http.StatusConflict,
 		Help: "The key was cancelled, so the request will not run. Use a new key for a new request."})
@@ -92,6 +92,8 @@ var (
 	OutcomeUnknown = define(Problem{Slug: "outcome-unknown", Title: "The outcome of the request is unknown", Status: http.StatusConflict,
 		Detail: "the request started and no response was recorded: it does not run again until an operator resolves the key, or its record expires",
 		Help:   "The original request, which gets 504, may have taken effect, but no response was recorded. With `on-lapse: block`, retries get 409 until you resolve the key or it expires. With `on-lapse: retry`, a retry can run again."})
+	ResourceGone = define(Problem{Slug: "resource-gone", Title: "The resource to replace does not exist", Status: http.StatusConflict,
+		Help: "The resource that `replaces` names was deleted or replaced, has expired, or never existed. Nothing was stored. Read the current state, and use a new key."})
 	SameRequest = define(Problem{Slug: "same-request", Title: "The same purchase was made under another key", Status: http.StatusConflict,
 		Help: "The caller already made the same purchase under another key. To buy twice, send the error's `operation` in the header `Onced-Allow-Same`."})
 	StaleFence = define(Problem{Slug: "stale-fence", Title: "The fencing token is stale", Status: http.StatusConflict,
@@ -306,12 +308,13 @@ func ProblemOfBody(w http.ResponseWriter, err error) *Problem {
 	return BadRequest.With("the body is incomplete or malformed: the request had no effect")
 }
 
-// IsFromOlderNode reports whether detail is how a node of 0.18.0 refuses the ttl of a create, or ?erase=true.
+// IsFromOlderNode reports whether detail is how an older node refuses a field of a create, or ?erase=true.
 // Such a node has done nothing, and another may accept the request. Its advice must not reach the user:
 // a ttl "under data" would be stored, and without "erase" a copy of the data stays readable.
 func IsFromOlderNode(detail string) bool {
-	return strings.HasPrefix(detail, `the body has no field "ttl"`) || strings.HasPrefix(detail, `the query parameter "erase" is not known`)
+	field, _, _ := strings.Cut(strings.TrimPrefix(detail, `the body has no field "`), `"`)
+	return field == "ttl" || field == "replaces" || field == "expires_in" || strings.HasPrefix(detail, `the query parameter "erase" is not known`)
 }
 
 // OlderNode is what to say instead of such a detail.
-const OlderNode = "a node runs an older release, which can neither set the TTL of a create nor erase a resource: upgrade all nodes first"
+const OlderNode = "a node runs an older release, which lacks a feature that this call needs: upgrade all nodes first"

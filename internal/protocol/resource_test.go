@@ -2,9 +2,9 @@ package protocol
 
 import "testing"
 
-func TestCutResourceIsTheInverseOfEncodeResource(t *testing.T) {
+func TestCutResourceReturnsTheDataAsItWasSent(t *testing.T) {
 	for _, want := range []string{`7`, `{ "id":"b","data":{} }`, `"}"`} {
-		if id, data, ok := CutResource(EncodeResource("a", []byte(want))); !ok || string(id) != "a" || string(data) != want {
+		if id, data, ok := CutResource([]byte(`{"id":"a","data":` + want + "}")); !ok || string(id) != "a" || string(data) != want {
 			t.Errorf("%s became %q, %q, %t", want, id, data, ok)
 		}
 	}
