@@ -1,8 +1,8 @@
 // Package client is the Go client for onced. It also provides a middleware that makes any
 // http.Handler idempotent.
 //
-// [Client.CreateResource] stores a JSON value in the cluster, once per key. Other calls get, find, list
-// and delete such resources.
+// [Client.CreateResource] stores a JSON value in the cluster, once per key. It can replace another such
+// resource, or expire. Other calls get, find, list and delete resources, and [Client.FollowResources] waits for new ones.
 //
 // [Do] runs a piece of work, such as a job or a queue message, once per key. It claims the key,
 // renews the claim while the work runs, and records the result. Every later call with the same key

@@ -3,9 +3,9 @@ package client_test
 import (
 	"net/http"
 	"net/http/httptest"
-	"strings"
 	"sync/atomic"
 	"testing"
+	"time"
 
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/client"
@@ -28,8 +28,14 @@ func TestAnErasedResourceLeavesNoCopy(t *testing.T) {
 
 		second := c.created(ada, client.CreateOptions{})
 		c.ok("delete", c.c.DeleteResource(c.ctx, second.ID))
-		if e := c.refused("an erase after a delete", c.c.EraseResource(c.ctx, second.ID), client.ErrNotFound); !strings.Contains(e.Detail, "onced key erase") {
-			t.Errorf("the error does not say how to erase the copy: %v", e)
+		replaced := c.created(ada, client.CreateOptions{})
+		c.created("its successor", client.CreateOptions{Replaces: replaced.ID})
+		expired := c.created(ada, client.CreateOptions{ExpiresIn: time.Second})
+		time.Sleep(2 * time.Second)
+		for _, ended := range []*client.CreateResult{first, second, replaced, expired} {
+			c.ok("erase after the end", c.c.EraseResource(c.ctx, ended.ID))
+			_, err := c.c.CreateResource(c.ctx, ada, client.CreateOptions{Key: ended.Key})
+			c.refused("a retry", err, client.ErrResponseNotKept)
 		}
 		c.refused("no id", c.c.EraseResource(c.ctx, ""), client.ErrBadRequest)
 	})

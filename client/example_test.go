@@ -37,6 +37,55 @@ func ExampleClient_CreateResource() {
 	// {"name":"Ada"} true
 }
 
+// Ticket is a hold or an order.
+type Ticket struct {
+	Type  string `json:"type"`
+	Event string `json:"event"`
+	Seat  string `json:"seat"`
+}
+
+// A hold expires, unless an order replaces it in time.
+func ExampleClient_CreateResource_replace() {
+	ctx := context.Background()
+	c, err := client.New(client.Config{Nodes: []string{"127.0.0.1:8001", "127.0.0.1:8002", "127.0.0.1:8003"}})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.CloseIdleConnections()
+	hold, err := c.CreateResource(ctx, Ticket{"hold", "gala", "A7"}, client.CreateOptions{Key: "hold-7", ExpiresIn: 10 * time.Minute})
+	if err != nil {
+		log.Fatal(err) // ErrDuplicateResource: the seat is taken
+	}
+	order, err := c.CreateResource(ctx, Ticket{"order", "gala", "A7"}, client.CreateOptions{Key: "order-7", Replaces: hold.ID})
+	if err != nil {
+		log.Fatal(err) // ErrResourceGone: the hold has ended
+	}
+	_, err = c.GetResource(ctx, hold.ID)
+	fmt.Println(errors.Is(err, client.ErrNotFound), hold.ExpiresAt.IsZero(), order.ExpiresAt.IsZero())
+	// Output: true false true
+}
+
+// A follower prints each resource that is created after its cursor.
+func ExampleClient_FollowResources() {
+	c, err := client.New(client.Config{Nodes: []string{"127.0.0.1:8001", "127.0.0.1:8002", "127.0.0.1:8003"}})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.CloseIdleConnections()
+	var cursor string
+	follow := func(ctx context.Context) error {
+		for resource, err := range c.FollowResources(ctx, cursor) {
+			if err != nil {
+				return err
+			}
+			fmt.Println(string(resource.Data))
+			cursor = resource.ID
+		}
+		return nil
+	}
+	log.Print(follow(context.Background()))
+}
+
 // Mail is a message from a queue.
 type Mail struct{ ID string }
 

@@ -277,10 +277,10 @@ const (
 
 var errHangs = errors.New("it hangs: other nodes respond to /livez, and it does not")
 
-// watch calls giveUp if n hangs before ctx ends.
-func (c *Client) watch(ctx context.Context, n *node, giveUp context.CancelCauseFunc) {
+// watch calls giveUp if n hangs before ctx ends. It pauses between checks.
+func (c *Client) watch(ctx context.Context, n *node, pause time.Duration, giveUp context.CancelCauseFunc) {
 	for !c.hangs(n) {
-		if !holder.Sleep(ctx, probeAfter/2) {
+		if !holder.Sleep(ctx, pause) {
 			return
 		}
 	}

@@ -7,8 +7,6 @@ import (
 
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/client"
-	"github.com/onced/onced/internal/tests/process"
-	"github.com/onced/onced/internal/tests/released"
 )
 
 // hasTTL checks how long a key is remembered.
@@ -42,28 +40,12 @@ func TestACreateChoosesTheTTLOfItsKey(t *testing.T) {
 
 // TestTTLAndEraseDuringAnUpgrade has one node of this release beside two of 0.18.0.
 func TestTTLAndEraseDuringAnUpgrade(t *testing.T) {
-	released.Need(t)
-	t.Parallel()
-	older, err := released.Named("0.18.0").Build("./cmd/onced")
-	if err != nil {
-		t.Fatal(err)
-	}
-	newer, err := process.Onced()
-	if err != nil {
-		t.Fatal(err)
-	}
-	nodes := process.NewCluster(t, 3)
+	nodes := startMixedCluster(t, "0.18.0")
 	at := func(urls ...string) *caller { return &caller{t, patient(t), dial(t, urls)} }
 	all, atNewer, atOlder := at(nodes.URLs()...), at(nodes.URLs()[0]), at(nodes.URLs()[1:]...)
-	for i, binary := range []string{newer, older, older} {
-		all.ok("start", nodes[i].Serve(binary, "--peers", nodes.Peers()))
-	}
-	for _, n := range nodes {
-		all.ok("wait", n.AwaitReady())
-	}
 
 	options := client.CreateOptions{Key: "k", TTL: 72 * time.Hour}
-	_, err = atOlder.c.CreateResource(atOlder.ctx, 0, options)
+	_, err := atOlder.c.CreateResource(atOlder.ctx, 0, options)
 	if e := all.refused("older nodes", err, client.ErrConflict); e.Key != "k" || e.Ambiguous || !strings.Contains(e.Detail, "upgrade all nodes") {
 		t.Errorf("the error is %#v", e)
 	}
