@@ -160,6 +160,9 @@ func applyAll(m *fsm.Machine, commands ...*fsm.Command) error {
 func applyAt(m *fsm.Machine, ms int64, commands ...*fsm.Command) (err error) {
 	encoded := make([][]byte, len(commands))
 	for i, c := range commands {
+		if c.Kind == fsm.Kind_CREATE { // no copy of it will come, so the store need not remember it beyond a short TTL
+			c.NotAfter = max(ms, m.Meta().Time)
+		}
 		if encoded[i], err = c.MarshalVT(); err != nil {
 			return err
 		}
