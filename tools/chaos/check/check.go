@@ -191,7 +191,7 @@ type keyHistory struct {
 	effects []*history.Effect
 }
 
-// byKey splits h by key, without the calls about the late field. The calls and effects of each key are ordered by their begin.
+// byKey splits h by key, without the calls about the late field and those of followers. The calls and effects of each key are ordered by their begin.
 func byKey(h *history.History) []*keyHistory {
 	index := map[history.Key]*keyHistory{}
 	var all []*keyHistory
@@ -203,7 +203,7 @@ func byKey(h *history.History) []*keyHistory {
 		return index[k]
 	}
 	for _, c := range h.Calls {
-		if !c.AboutField() {
+		if !c.AboutField() && c.Kind != history.Follow {
 			k := historyOf(c.Of())
 			k.calls = append(k.calls, c)
 		}
@@ -274,6 +274,9 @@ func (ck *checker) doubts(ctx context.Context, v *Verdict) (why []string) {
 	}
 	if slices.ContainsFunc(ck.h.Calls, (*history.Call).AboutField) && !slices.ContainsFunc(ck.h.Calls, isFinalList) {
 		doubt("the unique field %s was not complete at the end", history.LateField)
+	}
+	if slices.ContainsFunc(ck.h.Calls, isPage) && !slices.ContainsFunc(ck.h.Calls, isLastPage) {
+		doubt("no follower has reached the last resource")
 	}
 	if ck.untestedPartitions > 0 {
 		doubt("a partitioned leader was sent no new key")

@@ -180,7 +180,7 @@ func (f *lateField) checkList(c *history.Call) {
 		ownsSeat := func(d history.Duplicate) bool { // all other holders are listed as duplicates of d.Of
 			owner := f.resources[d.Of]
 			return (owner == nil || slices.Contains(owner.seats, seat)) && !slices.ContainsFunc(living, func(r *resource) bool {
-				return r != owner && !listed[history.Duplicate{ID: r.created.Response.Resource, Of: d.Of}]
+				return r != owner && !listed[history.Duplicate{ID: r.id(), Of: d.Of}]
 			})
 		}
 		if !slices.ContainsFunc(c.Response.Page.Duplicates, ownsSeat) {

@@ -254,9 +254,7 @@ func responseOf(kind history.Kind, o *fsm.Outcome) *history.Response {
 	if o.Record == nil || kind == history.Renew {
 		return a
 	}
-	if o.Record.Response != nil {
-		a.Digest = string(o.Record.Response.Body)
-	}
+	a.Digest = cmp.Or(o.Record.ResourceId, string(o.Record.Response.GetBody()))
 	if kind == history.Create {
 		a.Status, a.Resource = 201, a.Digest
 		return a
@@ -377,8 +375,7 @@ func (c client) send(call *history.Call) {
 	case call.Kind == history.Claim:
 		command.Surface = fsm.Surface_SURFACE_KEYS
 	case call.Kind == history.Create:
-		command.Surface, command.ResourceId = fsm.Surface_SURFACE_CREATE, fmt.Sprintf("%x", c.Uint64())
-		command.Response = fsm.NewResponse(201, nil, []byte(command.ResourceId))
+		command.Surface, command.Resource = fsm.Surface_SURFACE_CREATE, fsm.NewResource([]byte("{}"))
 	case call.Sent != "":
 		command.Response = fsm.NewResponse(200, nil, []byte(call.Sent))
 	}

@@ -179,7 +179,7 @@ var resultOfProblem = map[string]result{
 // resultOf returns the result of a definite response.
 func resultOf(c *history.Call) result {
 	switch a := c.Response; {
-	case a.Problem != "" && a.Problem != "duplicate-resource": // that one is recorded like a success
+	case a.Problem != "" && !c.IsRecordedRefusal():
 		return cmp.Or(resultOfProblem[a.Problem], ignored)
 	case c.Kind == history.Claim && a.Status == 201:
 		return granted

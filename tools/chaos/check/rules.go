@@ -22,7 +22,7 @@ import (
 // Each check below applies one rule, and counts in ck.examined what it has looked at. A check with a
 // keyHistory runs once for each key, whose calls are ordered by their begin. ruleLinearizable has no
 // check here: linear.go applies it, with the model. resources.go applies the rules for resources,
-// with field.go, expiry.go ruleStaysExpired, quorum.go ruleQuorum, and library.go ruleLibrary. clock.go says
+// with field.go, lifetime.go, replace.go and follow.go. expiry.go applies ruleStaysExpired, quorum.go ruleQuorum, and library.go ruleLibrary. clock.go says
 // how much earlier than promised a record or a lease may expire, because clocks differ or step.
 //
 // Often it is unknown when something happened within a call. A rule then assumes the times that
@@ -41,6 +41,8 @@ const (
 	ruleResources    = "resources"
 	ruleUnique       = "unique-fields"
 	ruleDeleted      = "deleted-stays-deleted"
+	ruleReplace      = "one-replace-wins"
+	ruleFollow       = "followers-miss-nothing"
 	ruleHashes       = "equal-state"
 	rulePurchases    = "one-purchase"
 	ruleCancelled    = "cancelled-never-runs"
@@ -63,9 +65,11 @@ var allRules = []struct{ name, says string }{
 	{ruleLocalReads, "a node that reads a key without asking the leader may be behind, but shows nothing that was never stored (reads)"},
 	{ruleFences, "a request that starts later gets a higher fencing token, so a database can refuse an outdated writer (tokens)"},
 	{ruleNamespaces, "no client gets the response of another key, or of another caller (responses)"},
-	{ruleResources, "a created resource can be read unchanged at every node, until it is deleted (reads)"},
+	{ruleResources, "a created resource can be read unchanged at every node, until it is deleted or replaced, or expires (reads)"},
 	{ruleUnique, "no new resource has another's value in a unique field, such as email. If the field was added late, searches and the list of duplicates cover the older resources too (resources, searches and duplicates)"},
-	{ruleDeleted, "a deleted resource stays deleted, and its unique value can be used again (requests after a delete)"},
+	{ruleDeleted, "a resource that was deleted or replaced, or has expired, stays gone, and its unique value can be used again (requests after its end)"},
+	{ruleReplace, "of the creates that replace a resource during its life, exactly one succeeds, unless their unique values are taken (replaces)"},
+	{ruleFollow, "a client that follows new resources from a cursor, at any node, gets each lasting resource once and in order (pages)"},
 	{ruleHashes, "at the end, all nodes store the same data (nodes' checksums)"},
 	{rulePurchases, "a purchase that is sent under several keys is charged once, unless its client asks for a second one (runs)"},
 	{ruleCancelled, "a cancelled request never runs, and a request that has started cannot be cancelled (cancellations)"},
@@ -287,7 +291,7 @@ func recordedAt(k *keyHistory, digest string) history.Nano {
 	}
 	// A 409 has the same bytes if it is recorded again after its key has expired. So a client may have seen it before made.
 	seenEarlier := slices.ContainsFunc(k.calls, func(c *history.Call) bool {
-		return c.Is("duplicate-resource") && c.Response.Digest == digest && c.End < made
+		return c.IsRecordedRefusal() && c.Response.Digest == digest && c.End < made
 	})
 	if made == history.Never || seenEarlier { // a call without a response made it
 		made = k.calls[0].Begin
@@ -386,8 +390,7 @@ func foundKeyFree(c *history.Call) bool {
 
 // showsResponse reports whether c's result shows that the key had a recorded response.
 func showsResponse(c *history.Call) bool {
-	// Of all problems, only duplicate-resource is a response that is recorded.
-	if c.Response == nil || c.Response.Problem != "" && !c.Is("duplicate-resource") {
+	if c.Response == nil || c.Response.Problem != "" && !c.IsRecordedRefusal() {
 		return false
 	}
 	firstAtGateway := c.Kind == history.Gateway && !c.Response.Replayed // the gateway may have failed to record it

@@ -53,20 +53,25 @@ type Duplicate struct {
 	Of string `json:"duplicate_of"`
 }
 
-// ReadPage fills in a from the body of a successful call about the field.
+// ReadPage fills in a from the body of a successful call about the field, or of a follower.
 func (a *Response) ReadPage(kind Kind, body []byte) (err error) {
 	switch kind {
 	case Duplicates:
 		a.Page = new(DuplicatePage)
 		err = json.Unmarshal(body, a.Page)
-	case Search:
+	case Search, Follow:
 		var page struct {
 			Resources []struct {
 				ID string `json:"id"`
 			} `json:"resources"`
 		}
-		if err = json.Unmarshal(body, &page); len(page.Resources) > 0 {
-			a.Resource = page.Resources[0].ID
+		err = json.Unmarshal(body, &page)
+		for _, r := range page.Resources {
+			if kind == Search {
+				a.Resource = r.ID
+				break
+			}
+			a.Listed = append(a.Listed, r.ID)
 		}
 	}
 	if err != nil {

@@ -74,12 +74,14 @@ const (
 	AddField    Kind = "add-field"
 	RemoveField Kind = "remove-field"
 	Duplicates  Kind = "duplicates"
+	// Follow is GET /resources with a cursor and "Prefer: wait". Its Key is Feed.
+	Follow Kind = "follow"
 )
 
 var kinds = map[Kind]bool{
 	Create: true, Claim: true, Renew: true, Complete: true, Release: true, Fail: true, Resolve: true,
 	Forget: true, Get: true, GetLocal: true, Resource: true, Delete: true, Gateway: true, Note: true, Cancel: true,
-	Search: true, AddField: true, RemoveField: true, Duplicates: true,
+	Search: true, AddField: true, RemoveField: true, Duplicates: true, Follow: true,
 }
 
 // The policies of a claim whose lease expires: it may run again, or it blocks the key.
@@ -119,6 +121,11 @@ type Call struct {
 	// Resource is the id to read or to delete. With Erase, the delete also erases the response to its create.
 	Resource string `json:"resource,omitempty"`
 	Erase    bool   `json:"erase,omitzero"`
+	// Replaces is the id of the resource that a create replaces. ExpiresIn is the lifetime of the new one.
+	Replaces  string `json:"replaces,omitempty"`
+	ExpiresIn Nano   `json:"expires_in_ns,omitzero"`
+	// After is the cursor of a follower.
+	After string `json:"after,omitempty"`
 	// Purchase names what is bought, perhaps under several keys. A call is refused if it repeats an
 	// earlier purchase. To buy a second time, the client sends it again with Allow set to the refusal's
 	// Response.Operation.
@@ -158,6 +165,10 @@ type Response struct {
 	Owner string `json:"owner,omitempty"`
 	// Resource is the id of the created resource, of the one that prevented it, or of the one that a search found.
 	Resource string `json:"resource,omitempty"`
+	// ExpiresAt is the end of the resource that was created or read, in Unix milliseconds of the log's clock.
+	ExpiresAt int64 `json:"expires_at_ms,omitzero"`
+	// Listed are the ids on a follower's page.
+	Listed []string `json:"listed,omitempty"`
 	// Page is the list of duplicates.
 	Page *DuplicatePage `json:"page,omitempty"`
 	// Operation is the id of the earlier purchase that this request repeats.
@@ -171,6 +182,12 @@ func (c *Call) Of() Key { return Key{c.Namespace, c.Key} }
 
 // Is reports whether the response is a problem of this type, such as "in-progress".
 func (c *Call) Is(slug string) bool { return c.Response != nil && c.Response.Problem == slug }
+
+// IsRecordedRefusal reports whether the response is a problem that is recorded and replayed like a success.
+func (c *Call) IsRecordedRefusal() bool { return c.Response != nil && IsRecorded(c.Response.Problem) }
+
+// IsRecorded reports whether a problem of this type is recorded under the key of its create.
+func IsRecorded(slug string) bool { return slug == "duplicate-resource" || slug == "resource-gone" }
 
 // Ambiguous reports whether the outcome is unknown: there was no response, or one that
 // leaves open whether the call took effect.
@@ -327,6 +344,11 @@ func (c *Call) Line() string {
 	add("fence", strconv.FormatUint(c.Fence, 10))
 	add("sent", c.Sent)
 	add("resource", c.Resource)
+	add("replaces", c.Replaces)
+	if c.ExpiresIn != 0 {
+		add("expires_in", c.ExpiresIn.String())
+	}
+	add("after", c.After)
 	add("seats", strings.Join(c.Seats, ","))
 	add("purchase", c.Purchase)
 	add("allow", c.Allow)
@@ -357,6 +379,8 @@ func (c *Call) Line() string {
 	add("digest", a.Digest)
 	add("owner", a.Owner)
 	add("resource", a.Resource)
+	add("expires_at", strconv.FormatInt(a.ExpiresAt, 10))
+	add("listed", strings.Join(a.Listed, ","))
 	add("operation", a.Operation)
 	if a.Page != nil {
 		s += fmt.Sprintf(" complete=%t duplicates=%v", a.Page.Complete, a.Page.Duplicates)

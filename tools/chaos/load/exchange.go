@@ -33,10 +33,7 @@ const (
 	callHeader = "X-Call"
 	moodHeader = "X-Mood"
 
-	// duplicateResource is the one problem that is recorded and replayed.
-	duplicateResource = "duplicate-resource"
-
-	maxResponse = 4 << 20
+	maxResponse = 16 << 20 // a page has up to 8 MiB of resources
 )
 
 // request is what is sent for a call.
@@ -118,7 +115,7 @@ func responseOf(kind history.Kind, status int, header http.Header, body []byte) 
 	a := &history.Response{Status: status, Replayed: header.Get(protocol.ReplayedHeader) == "true"}
 	if slug, resource := problemIn(header, body); slug != "" {
 		a.Problem, a.Resource = slug, resource
-		if slug != duplicateResource {
+		if !history.IsRecorded(slug) {
 			return a, nil
 		}
 	}
@@ -130,15 +127,18 @@ func responseOf(kind history.Kind, status int, header http.Header, body []byte) 
 		if kind == history.Create && status == http.StatusCreated {
 			a.Resource = strings.TrimPrefix(header.Get("Location"), protocol.ResourcesPath)
 		}
-		return a, nil
+		return a, a.ReadExpiry(header)
 	case history.Resource:
 		if status == http.StatusOK {
 			a.Digest, a.Owner = resourceDigest(header, body), ownerIn(body)
 		}
-		return a, nil
-	case history.Search, history.Duplicates:
+		return a, a.ReadExpiry(header)
+	case history.Search, history.Duplicates, history.Follow:
 		if status != http.StatusOK {
 			return a, nil
+		}
+		if kind == history.Follow && header.Get("Preference-Applied") == "" {
+			return nil, errors.New("read page: the node's release cannot be followed")
 		}
 		return a, a.ReadPage(kind, body)
 	case history.Renew, history.Release, history.Forget, history.Delete, history.AddField, history.RemoveField:

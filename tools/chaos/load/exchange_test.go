@@ -3,6 +3,7 @@ package load
 import (
 	"fmt"
 	"net/http"
+	"reflect"
 	"strings"
 	"testing"
 
@@ -37,11 +38,15 @@ func TestReadsResponses(t *testing.T) {
 			history.Response{Status: 409, Problem: "in-progress"}},
 		{"a problem of someone else", history.Claim, 502, http.Header{"Content-Type": {"text/html"}}, `urn:onced:in-progress`,
 			history.Response{Status: 502}},
+		{"a follower's page", history.Follow, 200, http.Header{"Preference-Applied": {"wait=1"}}, `{"resources":[{"id":"a"},{"id":"b"}]}`,
+			history.Response{Status: 200, Listed: []string{"a", "b"}}},
+		{"a create that expires", history.Create, 201, http.Header{"Location": {"/resources/a"}, "Onced-Expires-At": {"1970-01-01T00:00:01.500Z"}}, `{}`,
+			history.Response{Status: 201, Resource: "a", ExpiresAt: 1500}},
 		{"nothing", history.Release, 204, nil, "", history.Response{Status: 204}},
 	} {
 		t.Run(test.name, func(t *testing.T) {
 			a, err := responseOf(test.kind, test.status, test.header, []byte(test.body))
-			if err != nil || *a != test.want {
+			if err != nil || !reflect.DeepEqual(*a, test.want) {
 				t.Errorf("it reads as %+v, %v; want %+v", a, err, test.want)
 			}
 		})
@@ -52,7 +57,7 @@ func TestReadsResponses(t *testing.T) {
 func TestReadsRecordedProblem(t *testing.T) {
 	header := http.Header{"Content-Type": {problemType}, "Idempotency-Ttl": {"9"}, "Idempotent-Replayed": {"true"}}
 	a, err := responseOf(history.Create, 409, header, []byte(`{"type":"urn:onced:duplicate-resource","resource_id":"r"}`))
-	if err != nil || a.Digest == "" || !a.Replayed || a.Problem != duplicateResource || a.Resource != "r" {
+	if err != nil || a.Digest == "" || !a.Replayed || a.Problem != "duplicate-resource" || a.Resource != "r" {
 		t.Errorf("it reads as %+v, %v", a, err)
 	}
 }

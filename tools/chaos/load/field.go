@@ -84,9 +84,9 @@ func (s *script) search(seat string) callBuilder {
 }
 
 // book returns a call that creates a resource with these seats.
-func (s *script) book(wanted ...string) callBuilder {
-	data := encode(map[string]any{"tickets": history.Tickets(wanted), "owner": s.owner()})
-	return withSeats(s.create(string(data), "a", ""), wanted...)
+func (s *script) book(replaces string, expiresIn time.Duration, wanted ...string) callBuilder {
+	data := map[string]any{"tickets": history.Tickets(wanted), "owner": s.owner()}
+	return withSeats(s.createWith(data, "", replaces, expiresIn), wanted...)
 }
 
 func withSeats(build callBuilder, seats ...string) callBuilder {
@@ -98,6 +98,7 @@ func withSeats(build callBuilder, seats ...string) callBuilder {
 }
 
 // keepBooking creates resources with one to three seats, searches for seats, and deletes its resources.
+// Some of them expire, and some replace an earlier one.
 func (s *script) keepBooking() {
 	type booking struct {
 		*script
@@ -117,8 +118,15 @@ func (s *script) keepBooking() {
 			for range 1 + s.chance.below(3) {
 				wanted = append(wanted, history.SeatName(s.chance.below(seats)))
 			}
+			replaces, expiresIn := "", time.Duration(0)
+			if len(booked) > 0 && s.chance.withPercent(10) {
+				replaces = booked[s.chance.below(len(booked))].id
+			}
+			if s.chance.withPercent(20) {
+				expiresIn = time.Duration(1+s.chance.below(3)) * time.Second
+			}
 			b := s.newResourceScript(s.ctx, s.client)
-			if c := b.callWithRetries(b.book(wanted...)); c.OK() {
+			if c := b.callWithRetries(b.book(replaces, expiresIn, wanted...)); c.OK() {
 				booked = append(booked, booking{b, c.Response.Resource})
 			}
 		}
@@ -137,6 +145,6 @@ func (l *Load) readBackField(ctx context.Context) {
 	for n := 0; n < seats && ctx.Err() == nil; n++ {
 		s.callWithRetries(final(s.search(history.SeatName(n))))
 		b := l.newResourceScript(ctx, 0)
-		b.callWithRetries(final(b.book(history.SeatName(n))))
+		b.callWithRetries(final(b.book("", 0, history.SeatName(n))))
 	}
 }

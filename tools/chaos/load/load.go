@@ -52,6 +52,8 @@ type Config struct {
 	CreateOnly bool
 	// LateField adds the clients of a unique field that is added and removed during the run (field.go).
 	LateField bool
+	// Tickets adds buyers and followers (tickets.go). The nodes need history.SeatField as a unique field.
+	Tickets bool
 }
 
 func (c Config) withDefaults() Config {
@@ -69,6 +71,7 @@ type Load struct {
 	callsMade atomic.Uint64 // also the id of the last call
 	keysUsed  atomic.Uint64
 	responses atomic.Uint64
+	cursors   [followers]string // each follower uses only its own
 
 	mu               sync.Mutex // guards the fields below
 	sampledScripts   []*script  // a sample of the finished scripts, whose keys are read at the end
@@ -101,10 +104,13 @@ func (l *Load) Calls() (made, responses uint64) { return l.callsMade.Load(), l.r
 // Run works until ctx ends. It returns when every client has its last response or has timed
 // out.
 func (l *Load) Run(ctx context.Context) {
-	var field sync.WaitGroup
-	defer field.Wait()
+	var others sync.WaitGroup
+	defer others.Wait()
 	if l.cfg.LateField {
-		field.Go(func() { l.playLateField(ctx) })
+		others.Go(func() { l.playLateField(ctx) })
+	}
+	if l.cfg.Tickets {
+		others.Go(func() { l.playTickets(ctx) })
 	}
 	concurrently(l.cfg.Scripts, func(worker int) {
 		chance := rand.New(rand.NewPCG(l.cfg.Seed, uint64(worker)+2))

@@ -3,6 +3,7 @@ package load
 import (
 	"context"
 	"net/http"
+	"sync"
 
 	"github.com/onced/onced/tools/chaos/history"
 )
@@ -16,6 +17,10 @@ func (l *Load) ReadBack(ctx context.Context) {
 	l.mu.Lock()
 	scripts, resources := l.sampledScripts, l.sampledResources
 	l.mu.Unlock()
+	var feed sync.WaitGroup
+	if l.cfg.Tickets {
+		feed.Go(func() { l.readBackFeed(ctx) })
+	}
 	const clients = 16
 	concurrently(clients, func(client int) {
 		// Each client takes every 16th item.
@@ -31,6 +36,7 @@ func (l *Load) ReadBack(ctx context.Context) {
 			}
 		}
 	})
+	feed.Wait()
 	if l.cfg.LateField {
 		l.readBackField(ctx)
 	}

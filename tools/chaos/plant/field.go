@@ -13,10 +13,27 @@ func (p *planter) changeFinal(change func(*history.Call) bool) bool {
 	return slices.ContainsFunc(p.Calls, func(c *history.Call) bool { return c.Final && c.Response != nil && change(c) })
 }
 
-// lives reports whether a client has seen the create of a resource, and none has tried to delete it.
+// lives reports whether a client has seen the create of a lasting resource, and none has tried to end it.
 func (p *planter) lives(id string) bool {
-	return slices.ContainsFunc(p.Calls, func(c *history.Call) bool { return c.Kind == history.Create && c.OK() && c.Response.Resource == id }) &&
-		!slices.ContainsFunc(p.Calls, func(c *history.Call) bool { return c.Kind == history.Delete && c.Resource == id })
+	created := p.createOf(id)
+	return created != nil && created.ExpiresIn == 0 && !p.removedBy(id, history.Never)
+}
+
+// createOf returns a create that got this resource, or nil.
+func (p *planter) createOf(id string) *history.Call {
+	for _, c := range p.Calls {
+		if c.Kind == history.Create && c.OK() && c.Response.Resource == id {
+			return c
+		}
+	}
+	return nil
+}
+
+// removedBy reports whether a delete or a replace of a resource was sent by that time.
+func (p *planter) removedBy(id string, by history.Nano) bool {
+	return slices.ContainsFunc(p.Calls, func(c *history.Call) bool {
+		return (c.Kind == history.Delete && c.Resource == id || c.Replaces == id) && c.Begin <= by
+	})
 }
 
 // passCompleteField accepts a create that was refused for its seat.

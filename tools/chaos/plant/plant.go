@@ -42,7 +42,7 @@ type planter struct {
 // keyHistory is the history of one key that may be changed: all its calls have a definite response,
 // and no operator resolved or forgot it. Keys that are compared with others, to find the same
 // purchase under a new key, are left out too: other rules check them. So are keys that a step of the
-// clock may have expired, as the step would excuse the bug.
+// clock may have expired, as the step would excuse the bug, and those whose resources expire or replace others.
 type keyHistory struct {
 	calls   []*history.Call
 	effects []*history.Effect
@@ -62,7 +62,7 @@ func newPlanter(h *history.History) *planter {
 			p.keys = append(p.keys, k)
 		}
 		k.calls = append(k.calls, c)
-		if c.Ambiguous() || c.Kind == history.Forget || c.Kind == history.Resolve || c.Purchase != "" {
+		if c.Ambiguous() || c.Kind == history.Forget || c.Kind == history.Resolve || c.Purchase != "" || c.ExpiresIn > 0 || c.Replaces != "" {
 			unfit[c.Of()] = true
 		}
 	}

@@ -1,4 +1,4 @@
-// This file has the unique fields of a run. "email" is unique from the start, often by the flag of only one node.
+// This file has the unique fields of a run. "email" and history.SeatField are unique from the start, often by the flag of only one node.
 // An operator adds history.LateField while the faults go on, and may remove it and add it again. Meanwhile, clients
 // book seats, search for them and delete their bookings. Package check verifies the responses.
 
@@ -34,7 +34,7 @@ func drawFieldPlan(d *dice, founders int) fieldPlan {
 // uniqueFlags returns the host's --unique. The caller holds world.mu.
 func (h *host) uniqueFlags() (flags []string) {
 	if at := h.world.fields.emailAt; at == "" || at == h.name {
-		flags = append(flags, "email")
+		flags = append(flags, "email", history.SeatField)
 	}
 	if h.lateFlag {
 		flags = append(flags, history.LateField)
@@ -42,11 +42,12 @@ func (h *host) uniqueFlags() (flags []string) {
 	return flags
 }
 
-// awaitEmail waits until the flag of one node holds for all. With equal flags, the clients need not wait for that.
-func (w *world) awaitEmail() bool {
+// awaitFlags waits until the flags of one node hold for all. With equal flags, the clients need not wait for that.
+func (w *world) awaitFlags() bool {
 	return w.fields.emailAt == "" || w.await("the flag of one node does not reach the cluster", time.Minute, func() bool {
 		p := w.host(0).up()
-		return p != nil && p.node.Meta().UniqueField("email").GetState() == fsm.UniqueState_COMPLETE_INDEX
+		return p != nil && p.node.Meta().UniqueField("email").GetState() == fsm.UniqueState_COMPLETE_INDEX &&
+			p.node.Meta().UniqueField(history.SeatField).GetState() == fsm.UniqueState_COMPLETE_INDEX
 	})
 }
 
@@ -170,23 +171,33 @@ func (c *client) keepBooking() {
 				booked = slices.Delete(booked, i, i+1)
 			}
 		default:
-			if created := c.book(fmt.Sprintf("cs%d-%d", c.id, n)); created.ok() {
+			if created := c.book(fmt.Sprintf("cs%d-%d", c.id, n), booked); created.ok() {
 				booked = append(booked, created)
 			}
 		}
-		c.pause(5*time.Millisecond, 120*time.Millisecond)
+		c.pause(5*time.Millisecond, 160*time.Millisecond)
 	}
 }
 
-// book creates a resource with one to three seats, which may be equal, in up to three tries.
-func (c *client) book(key string) (created *call) {
+// book creates a resource with one to three seats, which may be equal, in up to three tries. It may expire, and may
+// replace one of the earlier bookings, of which it then keeps a seat.
+func (c *client) book(key string, earlier []*call) (created *call) {
 	var wanted []string
 	for range 1 + c.dice.below(3) {
 		wanted = append(wanted, history.SeatName(c.dice.below(seats)))
 	}
-	r := request{method: http.MethodPost, path: "/create", key: key, body: map[string]any{"data": map[string]any{"tickets": history.Tickets(wanted), "of": key + "a"}}}
+	replaces, expiresIn := "", time.Duration(0)
+	if len(earlier) > 0 && c.dice.happens(0.1) {
+		old := earlier[c.dice.below(len(earlier))]
+		replaces, wanted[0] = old.resourceID(), old.seats[0]
+	}
+	if c.dice.happens(0.2) {
+		expiresIn = time.Duration(1+c.dice.below(5)) * time.Second
+	}
+	data := map[string]any{"tickets": history.Tickets(wanted), "of": key + "a"}
+	r := request{method: http.MethodPost, path: "/create", key: key, body: history.CreateBody(data, replaces, expiresIn)}
 	for range 3 {
-		if created = c.do(&call{verb: "create", key: key, variant: "a", seats: wanted}, r); created.decided() || isClosed(c.stop) {
+		if created = c.do(&call{verb: "create", key: key, variant: "a", seats: wanted, replaces: replaces, expiresIn: expiresIn}, r); created.decided() || isClosed(c.stop) {
 			break
 		}
 		if created.response != nil && strings.Contains(string(created.response.body), history.LateField) {

@@ -6,12 +6,12 @@ import (
 	"testing"
 )
 
-// The checks of the late field prove little unless its builds meet faults.
+// The checks of the late field prove little unless its builds meet faults. Those of the shop need replaces and pages.
 func TestBuildsOfTheLateFieldMeetFaults(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes long")
 	}
-	missing := []string{"crash-in-build", "snapshot-in-build", "field-flagged", "field-removed"}
+	missing := []string{"crash-in-build", "snapshot-in-build", "field-flagged", "field-removed", "replace-won", "replace-lost", "page-followed"}
 	for seed := uint64(1); seed <= 20 && len(missing) > 0; seed++ {
 		r := simulate(t, Options{Seed: seed, Faults: 50})
 		if len(r.Violations) > 0 {

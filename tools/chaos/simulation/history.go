@@ -7,7 +7,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
-	"encoding/json"
 	"fmt"
 	"strings"
 	"time"
@@ -126,7 +125,7 @@ func digest(body string) string {
 var historyKinds = map[string]history.Kind{
 	"create": history.Create, "claim": history.Claim, "renew": history.Renew, "complete": history.Complete,
 	"release": history.Release, "fail": history.Fail, "get": history.Get, "local": history.GetLocal, "note": history.Note, "cancel": history.Cancel,
-	"delete": history.Delete, "erase": history.Delete, "resource": history.Resource,
+	"delete": history.Delete, "erase": history.Delete, "resource": history.Resource, "follow": history.Follow,
 	"search": history.Search, "add-field": history.AddField, "remove-field": history.RemoveField, "duplicates": history.Duplicates,
 }
 
@@ -138,6 +137,7 @@ func (c *call) history(id uint64) *history.Call {
 		Lease: history.Span(c.lease), TTL: history.Span(c.ttl), Fence: c.fence, Sent: digest(c.sent),
 		Begin: history.Span(c.begin), End: history.Span(c.end), Final: c.client == readBackClient, Purchase: c.purchase, Allow: c.allow,
 		Unique: c.unique, Seats: c.seats, Resource: c.resource, Erase: c.verb == "erase",
+		Replaces: c.replaces, ExpiresIn: history.Span(c.expiresIn), After: c.after,
 	}
 	switch c.verb {
 	case "claim":
@@ -152,7 +152,7 @@ func (c *call) history(id uint64) *history.Call {
 	out.Response = &history.Response{
 		Status: c.response.status, Problem: c.response.problem, Replayed: c.response.replayed, Fence: c.record.Fence,
 		Attempt: c.record.Attempt, State: c.record.State, Repeated: c.record.Repeated, Operation: c.record.refusedFor(),
-		Resource: c.page.Resource, Page: c.page.Page,
+		Resource: c.page.Resource, Page: c.page.Page, Listed: c.page.Listed, ExpiresAt: c.page.ExpiresAt,
 	}
 	out.Flagged = c.response.flagged
 	if c.record.Response != nil {
@@ -161,15 +161,9 @@ func (c *call) history(id uint64) *history.Call {
 	if c.verb == "resource" && c.ok() { // it has the body of the 201
 		out.Response.Digest = digest("201" + string(c.response.body))
 	}
-	if c.verb == "create" && (c.ok() || c.is("duplicate-resource")) {
+	if c.verb == "create" && (c.ok() || out.IsRecordedRefusal()) {
 		out.Response.Digest = digest(fmt.Sprint(c.response.status) + string(c.response.body))
-		var resource struct {
-			ID         string `json:"id"`          // of a new resource
-			ExistingID string `json:"resource_id"` // instead, for a duplicate
-		}
-		if json.Unmarshal(c.response.body, &resource) == nil {
-			out.Response.Resource = resource.ID + resource.ExistingID
-		}
+		out.Response.Resource = c.resourceID()
 	}
 	return out
 }

@@ -151,7 +151,7 @@ func (h *host) startLoading(extra time.Duration) error {
 	}
 	proc.node = node
 	proc.handler = api.New(api.Config{
-		Cluster: w.o.Plant.wrap(node), TTL: longTTL, Log: w.log, NewID: w.newID,
+		Cluster: w.o.Plant.wrap(node), TTL: longTTL, Log: w.log,
 	})
 	h.mu.Lock()
 	h.process = proc

@@ -15,6 +15,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/onced/onced/tools/chaos/history"
 )
 
 // earlyMargin is how much too early, in true time, a lease or a record may end: 340 ms. Two right
@@ -49,7 +51,7 @@ func (w *world) checkCalls() {
 		case 'c': // POST /create
 			w.checkCreates(key, slices.DeleteFunc(calls, func(c *call) bool { return c.verb != "create" }))
 			continue
-		case 'p', 't': // a purchase, a checkout, or the late field tickets.seat, which package check covers
+		case 'p', 't', 'f': // a purchase, a checkout, the late field tickets.seat, or the feed, which package check covers
 			continue
 		}
 		// All other keys are those of the Key API.
@@ -62,10 +64,11 @@ func (w *world) checkCalls() {
 
 // allowedProblems are the errors with which each verb may fail.
 var allowedProblems = map[string]string{
-	"create":   "unavailable key-reused duplicate-resource response-not-kept",
+	"create":   "unavailable key-reused duplicate-resource resource-gone response-not-kept",
 	"delete":   "unavailable conflict",           // until the nodes have agreed on their feature level
 	"erase":    "unavailable conflict not-found", // a conflict also while a node lags
 	"resource": "unavailable not-found",
+	"follow":   "unavailable conflict",
 	"claim":    "unavailable key-reused in-progress outcome-unknown",
 	"cancel":   "unavailable in-progress outcome-unknown completed",
 	"renew":    "unavailable stale-fence",
@@ -88,6 +91,9 @@ func (w *world) checkStatus(calls []*call) {
 		if c.is("internal") && w.damagedDisks[c.node] {
 			continue // the node has detected that its disk is damaged, and is about to exit
 		}
+		if c.is("conflict") && (c.replaces != "" || c.expiresIn != 0) {
+			continue // the nodes have yet to agree on their feature level
+		}
 		if c.verb == "local" && c.is("unavailable") && w.passing[c.node] {
 			continue
 		}
@@ -103,13 +109,13 @@ func (w *world) checkStatus(calls []*call) {
 // checkCreates checks that a key has one response, for one payload. Package check verifies the resources
 // and their unique values.
 func (w *world) checkCreates(key string, calls []*call) {
-	var first, duplicate *call // the first 201, and the first recorded duplicate
+	var first, refused *call // the first 201, and the first recorded refusal
 	for _, c := range calls {
 		switch {
 		case c.ok() && first == nil:
 			first = c
-		case c.is("duplicate-resource") && duplicate == nil:
-			duplicate = c
+		case c.response != nil && history.IsRecorded(c.response.problem) && refused == nil:
+			refused = c
 		case c.ok() && (string(c.response.body) != string(first.response.body)):
 			w.violate("two responses for one key: %v; %v", first, c)
 		}
@@ -121,8 +127,8 @@ func (w *world) checkCreates(key string, calls []*call) {
 	if first == nil {
 		return
 	}
-	if duplicate != nil && duplicate.variant == first.variant {
-		w.violate("a key got both kinds of response: %v; %v", first, duplicate)
+	if refused != nil && refused.variant == first.variant {
+		w.violate("a key got both kinds of response: %v; %v", first, refused)
 	}
 	for _, c := range calls {
 		if c.variant == first.variant && c.is("key-reused") {

@@ -3,7 +3,7 @@
 //   - k7: a key of the Key API is claimed, worked on, and read.
 //   - p7-…: a purchase is claimed under several keys, or a checkout is cancelled.
 //
-// field.go has further clients, for a unique field that is added late.
+// field.go has further clients, for a unique field that is added late, and tickets.go has buyers and followers.
 //
 // A granted claim has a fence, its number, which every later write of its holder must name.
 
@@ -11,6 +11,7 @@ package simulation
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"net/http"
 	"strconv"
@@ -43,11 +44,14 @@ type call struct {
 	unique          string   // the unique value of a create
 	seats           []string // the values of a create or a search in the late field
 	resource        string   // the id to delete or read
+	replaces        string   // the id that a create replaces
+	expiresIn       time.Duration
+	after           string // the cursor of a follower
 
 	begin, end time.Duration
 	response   *response        // nil if there was none
 	record     record           // if the Key API responded with 2xx
-	page       history.Response // Resource and Page, if a call about the late field got 2xx
+	page       history.Response // Resource, Page, Listed and ExpiresAt, after a 2xx that has them
 	workEnd    string           // how its worker meant to end a granted claim: a verb or "nothing"; otherwise ""
 }
 
@@ -64,6 +68,16 @@ func (c *call) decided() bool { return c.response != nil && !c.is("unavailable")
 // is reports whether the response is the error of this type.
 func (c *call) is(problem string) bool { return c.response != nil && c.response.problem == problem }
 
+// resourceID returns the id of the resource that a create made, or because of which it was refused.
+func (c *call) resourceID() string {
+	var body struct {
+		ID      string `json:"id"`
+		OtherID string `json:"resource_id"`
+	}
+	_ = json.Unmarshal(c.response.body, &body) // checkCreates and parseResponse report other bodies
+	return body.ID + body.OtherID
+}
+
 func (c *call) String() string {
 	s := fmt.Sprintf("c%d %s %s %s", c.client, c.node, c.verb, c.key)
 	if c.variant != "" {
@@ -74,6 +88,15 @@ func (c *call) String() string {
 	}
 	if c.seats != nil {
 		s += fmt.Sprint(" ", c.seats)
+	}
+	if c.replaces != "" {
+		s += " replaces " + c.replaces
+	}
+	if c.expiresIn != 0 {
+		s += " for " + c.expiresIn.String()
+	}
+	if c.after != "" {
+		s += " after " + c.after
 	}
 	if c.sent != "" {
 		s += " " + brief(c.sent)
@@ -91,6 +114,9 @@ func (c *call) String() string {
 	}
 	if c.record.Response != nil {
 		s += " " + brief(c.record.Response.Body)
+	}
+	if c.verb == "follow" {
+		s += fmt.Sprint(" ", c.page.Listed)
 	}
 	if c.verb == "create" || c.key == history.LateField {
 		s += " " + strings.TrimSpace(string(c.response.body))
@@ -133,6 +159,13 @@ func (w *world) startClients() (stop func()) {
 		running.Go((&client{world: w, id: firstBooker + i, dice: newDice(w.o.Seed, 4000+uint64(i)), stop: ctx.Done()}).keepBooking)
 	}
 	running.Go((&client{world: w, id: firstBooker + bookers, dice: newDice(w.o.Seed, 5000), stop: ctx.Done()}).manageField)
+	for i := range buyers {
+		running.Go((&client{world: w, id: firstBuyer + i, dice: newDice(w.o.Seed, 6000+uint64(i)), stop: ctx.Done()}).keepBuying)
+	}
+	for i := range followers {
+		c := &client{world: w, id: firstBuyer + buyers + i, dice: newDice(w.o.Seed, 7000+uint64(i)), stop: ctx.Done()}
+		running.Go(func() { c.keepFollowing(&w.cursors[i]) })
+	}
 	if w.o.Shapes {
 		running.Go((&client{world: w, dice: newDice(w.o.Seed, 3000), stop: ctx.Done()}).keepRevoking)
 	}
@@ -157,11 +190,15 @@ func (c *client) doAt(h *host, call *call, r request) *call {
 	call.end = c.sinceStart(time.Now())
 	switch {
 	case !call.ok():
-	case call.key == history.LateField:
+	case call.key == history.LateField || call.verb == "follow":
 		if err := call.page.ReadPage(historyKinds[call.verb], call.response.body); err != nil {
 			c.violate("%v: %v", call, err)
 		}
-	case call.verb != "create" && call.verb != "resource" && len(call.response.body) > 0:
+	case call.verb == "create" || call.verb == "resource":
+		if err := call.page.ReadExpiry(call.response.header); err != nil {
+			c.violate("%v: %v", call, err)
+		}
+	case len(call.response.body) > 0:
 		call.record = c.parseRecord(call.response)
 	}
 	c.trace.add("%v", call)
@@ -443,8 +480,8 @@ func (c *client) read(n int64) {
 	c.do(get, request{method: http.MethodGet, path: path})
 }
 
-// The clients of this file have the ids 0 to clients-1. Then come that of readBack, the writers, and those of field.go.
-const readBackClient, firstBooker = clients, clients + 2
+// The clients of this file have the ids 0 to clients-1. Then come that of readBack, the writers, and those of field.go and tickets.go.
+const readBackClient, firstBooker, firstBuyer = clients, clients + 2, clients + 3 + bookers
 
 // readBack reads every key after all faults are healed, and repeats every create. What
 // was acknowledged must still be there.
@@ -468,4 +505,5 @@ func (w *world) readBack() {
 		}
 		reader.create(n)
 	}
+	reader.readBackFeed()
 }

@@ -46,7 +46,7 @@ func Run(o Options) *Report { return newWorld(o).run() }
 func (w *world) run() *Report {
 	stopClients := func() {}
 	w.fields = drawFieldPlan(newDice(w.o.Seed, 3), w.setup.founders)
-	if w.startCluster() && w.awaitEmail() {
+	if w.startCluster() && w.awaitFlags() {
 		stopClients = w.startClients()
 		w.injectAll()
 		w.heal()
@@ -179,8 +179,8 @@ type world struct {
 	log        *slog.Logger
 	net        *network
 	raftChecks *raftChecks
-	running    sync.WaitGroup // goroutines of processes and requests
-	newID      func() string  // ids of resources: r1, r2 and so on
+	running    sync.WaitGroup    // goroutines of processes and requests
+	cursors    [followers]string // each follower uses only its own
 	clocks     wrongClocks
 	pauses     atomic.Int32 // calls of pauseFaults without a resume
 
@@ -212,8 +212,6 @@ func newWorld(o Options) *world {
 	}
 	w.raftChecks = newRaftChecks(w)
 	w.net.watch = w.raftChecks.seen
-	var ids atomic.Uint64
-	w.newID = func() string { return fmt.Sprintf("r%d", ids.Add(1)) }
 	if o.OnLine != nil {
 		w.log = slog.New(slog.NewTextHandler(logPrinter{w.trace}, &slog.HandlerOptions{Level: slog.LevelInfo}))
 	}

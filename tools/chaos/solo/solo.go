@@ -57,7 +57,7 @@ func Run(ctx context.Context, cfg Config) (h *history.History, err error) {
 	clients := load.New(load.Config{
 		Nodes:   []load.Node{{ID: nodeID, API: n.api.url(), Gateway: n.gateway.url()}},
 		Dial:    new(net.Dialer).DialContext,
-		History: writer, Clock: clock, Seed: cfg.Seed, TTL: ttl, Pause: 10 * time.Millisecond, LateField: true,
+		History: writer, Clock: clock, Seed: cfg.Seed, TTL: ttl, Pause: 10 * time.Millisecond, LateField: true, Tickets: true,
 	})
 	defer clients.Close()
 	loading, cancel := context.WithCancel(ctx)
@@ -118,7 +118,7 @@ func start(ctx context.Context, dir string, to *history.Writer, clock func() his
 	}
 	n.upstream = load.StartUpstream(upstreamListener, to, clock)
 	n.cluster, err = cluster.Open(ctx, cluster.Config{
-		NodeID: nodeID, DataDir: filepath.Join(dir, nodeID), RaftAddr: raft, HTTPAddr: apiListener.Addr().String(), Unique: []string{"email"}, Log: log,
+		NodeID: nodeID, DataDir: filepath.Join(dir, nodeID), RaftAddr: raft, HTTPAddr: apiListener.Addr().String(), Unique: []string{"email", history.SeatField}, Log: log,
 	})
 	if err != nil {
 		return n, fmt.Errorf("open node: %w", err)

@@ -62,6 +62,7 @@ type scenario struct {
 	createOnly  bool // only POST /create and its resources, and no large bodies
 	testsExpiry bool // see history.Run
 	lateField   bool // see load.Config. Also, only one node has --unique email
+	tickets     bool // see load.Config
 	keepKeys    int  // see load.Config
 	application bool // a client of the Go library works beside the test's own clients
 	// injectFaults runs while the clients work. An error makes the run inconclusive.
@@ -86,7 +87,7 @@ func (r *runCommand) Run(ctx context.Context, to streams) error {
 			return err
 		}
 	}
-	h, err := r.record(ctx, scenario{nodeFlags: fault.ShortLog, lateField: true, injectFaults: (*activeRun).injectFaults}, to.progress)
+	h, err := r.record(ctx, scenario{nodeFlags: fault.ShortLog, lateField: true, tickets: true, injectFaults: (*activeRun).injectFaults}, to.progress)
 	if err != nil {
 		return err
 	}
@@ -160,6 +161,9 @@ func (r *runCommand) runCluster(ctx context.Context, s scenario, logs string, pr
 	for i, node := range cluster.Nodes {
 		if !s.lateField || uint64(i) == r.Seed%uint64(len(cluster.Nodes)) {
 			node.OwnFlags = []string{"--unique", "email"}
+			if s.tickets {
+				node.OwnFlags = append(node.OwnFlags, "--unique", history.SeatField)
+			}
 		}
 	}
 	if err := cluster.Start(ctx, flags...); err != nil {
@@ -236,7 +240,7 @@ func (r *activeRun) play(ctx context.Context, listener net.Listener, kinds []str
 	upstream := load.StartUpstream(listener, r.writer, r.clock)
 	r.load = load.New(load.Config{
 		Nodes: r.nodes(), Dial: r.cluster.DialContext, File: r.cluster.File, History: r.writer, Clock: r.clock, Seed: r.Seed, Scripts: r.Scripts, TTL: r.TTL,
-		CreateOnly: r.scenario.createOnly, KeepKeys: r.scenario.keepKeys, LateField: r.scenario.lateField,
+		CreateOnly: r.scenario.createOnly, KeepKeys: r.scenario.keepKeys, LateField: r.scenario.lateField, Tickets: r.scenario.tickets,
 	})
 	defer r.load.Close()
 	loadEnded := r.underLoad(ctx, kinds)
