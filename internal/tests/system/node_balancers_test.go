@@ -222,6 +222,7 @@ func TestALoadBalancerTakesASafeCallPastAHungNode(t *testing.T) {
 				c.expect(t, 200, call, "")
 			}
 			c.expect(t, 200, "POST /v1/keys/k/claim", "{}", "Prefer", "wait=1")
+			c.expect(t, 200, "GET /resources", "", "Prefer", "wait=1")
 		})
 	}
 }
@@ -300,10 +301,8 @@ func TestNginxServesNodesAndGatewaysTogether(t *testing.T) {
 // The claim waits for 2 s, and the timeout for other calls is 0.2 s here.
 func TestNginxLetsAClaimWait(t *testing.T) {
 	t.Parallel()
-	installed(t, "nginx", "nginx-light")
 	node, addr := startProcesses(t, 1).nodes[0].HTTP, freeAddr(t)
-	file := nodesConf(t, addr, []string{node, node, node}, "proxy_read_timeout 4s", "proxy_read_timeout 200ms")
-	startServer(t, nginxWith(t, file), &process.Log{}, addr)
+	impatientNginx(t, addr, node)
 	plainClient{addr: node}.expect(t, 201, "POST /v1/keys/k/claim", `{"lease":"1h"}`)
 	plainClient{addr: addr}.expect(t, 409, "POST /v1/keys/k/claim", "{}", "Prefer", "wait=2")
 }
