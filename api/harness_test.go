@@ -39,6 +39,7 @@ type node struct {
 	unique   []string      // --unique
 	gate     *shed.Gate
 	refusal  error // of CheckOverload
+	cramped  bool  // it has no room for a copy
 	began    int   // number of calls of Begin
 
 	// If set, the next calls return these instead.
@@ -62,6 +63,14 @@ type node struct {
 }
 
 const startTime = 1_700_000_000_000
+
+// firstID is the id of the first resource, if that is a new node's first request.
+var firstID = func() string {
+	n := newNodeAt(new(testing.T), fsm.FeatureLevel)
+	return n.apply(&fsm.Command{
+		Kind: fsm.Kind_CREATE, Surface: fsm.Surface_SURFACE_CREATE, Namespace: "default", Key: "k", Ttl: 1000, Resource: fsm.NewResource(nil),
+	}).Record.ResourceId
+}()
 
 func newNode(t testing.TB) *node { return newNodeAt(t, fsm.FeatureLevel) }
 
@@ -209,13 +218,19 @@ func withUnique(fields ...string) func(*Config) {
 		n := c.Cluster.(*node)
 		if n.unique = fields; n.UniqueFields().Shared() {
 			for _, field := range fields {
-				n.apply(&fsm.Command{Kind: fsm.Kind_ADD_UNIQUE, UniqueFields: []string{field}})
+				n.apply(cluster.AddCommand(field, false))
 			}
 		}
 	}
 }
 
-func (n *node) ReserveCopy(int64) error { return nil } // its store is in memory
+func (n *node) HasRoomForCopy() bool { return !n.cramped }
+
+// Followers are tested on real nodes.
+func (n *node) AwaitLevel(context.Context, uint32) error { return errors.ErrUnsupported }
+func (n *node) AwaitResource(context.Context, string, string) (bool, error) {
+	return false, errors.ErrUnsupported
+}
 
 func (n *node) Full() bool { return false }
 
@@ -286,7 +301,6 @@ type service struct {
 	node    *node
 	handler http.Handler
 	log     *bytes.Buffer
-	ids     int
 	// unchecked turns these checks off for fuzz tests, as they take most of the time.
 	unchecked bool
 	// gone makes every client close its sending side after its request.
@@ -306,10 +320,6 @@ func newService(t testing.TB, change ...func(*Config)) *service {
 	s := &service{t: t, node: newNode(t), log: new(bytes.Buffer)}
 	cfg := newConfig(s.node)
 	cfg.Log = slog.New(slog.NewTextHandler(s.log, nil))
-	cfg.NewID = func() string {
-		s.ids++
-		return fmt.Sprintf("0198c0de-0000-7000-8000-%012d", s.ids)
-	}
 	for _, f := range change {
 		f(&cfg)
 	}

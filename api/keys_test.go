@@ -358,7 +358,7 @@ func TestRecordsOfOtherSurfacesAreShown(t *testing.T) {
 	if want := "015abd7f5cc57a2dd94b7590f04ad8084273905ee33ec5cebeae62276a97f862"; got["fingerprint"] != want {
 		t.Errorf("fingerprint %v, want %v", got["fingerprint"], want)
 	}
-	if body := got["response"].(map[string]any)["body"]; body != `{"id":"0198c0de-0000-7000-8000-000000000001","data":{"a":1}}` {
+	if body := got["response"].(map[string]any)["body"]; body != `{"id":"`+firstID+`","data":{"a":1}}` {
 		t.Errorf("body %v", body)
 	}
 	gateway := &fsm.Command{Kind: fsm.Kind_CLAIM, Namespace: "default", Key: "g", Surface: fsm.Surface_SURFACE_GATEWAY, Level: fsm.SpellingLevel, Fingerprint: []byte{0xff}, Lease: 1000, Ttl: 1000}

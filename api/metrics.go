@@ -29,7 +29,7 @@ func newMetrics(to prometheus.Registerer) *metrics {
 			Name: "onced_http_requests_total", Help: "HTTP requests served, by route, method and status; 499 is a create or claim whose client had disconnected.",
 		}, []string{"route", "method", "status"}),
 		seconds: in.NewHistogramVec(prometheus.HistogramOpts{
-			Name: "onced_http_request_seconds", Help: "Request latency, from receiving the headers to the response, by route. A follower's wait does not count.",
+			Name: "onced_http_request_seconds", Help: "Request latency, from receiving the headers to the response, by route. A list's wait for a new resource does not count.",
 			Buckets: prometheus.ExponentialBuckets(0.00025, 2, 18),
 		}, []string{"route"}),
 		claims: in.NewCounterVec(prometheus.CounterOpts{
@@ -45,7 +45,7 @@ func newMetrics(to prometheus.Registerer) *metrics {
 }
 
 func (m *metrics) watchFollowers(to prometheus.Registerer, followers *atomic.Int64) {
-	promauto.With(to).NewGaugeFunc(prometheus.GaugeOpts{Name: "onced_followers", Help: "Lists that are waiting for a new resource."},
+	promauto.With(to).NewGaugeFunc(prometheus.GaugeOpts{Name: "onced_waiting_lists", Help: "Lists that are waiting for a new resource."},
 		func() float64 { return float64(followers.Load()) })
 }
 

@@ -21,7 +21,8 @@ func TestTheRecordedErrorsAreThoseOfTheCatalogue(t *testing.T) {
 		s.send("POST", "/v1/keys/buy-"+key+"/claim", `{"same":"cart 7","same_then":"refuse"}`)
 	}
 	s.send("POST", "/v1/keys/unwanted/cancel", "").wants(http.StatusOK)
-	recorded := map[string]*protocol.Problem{"create-second": protocol.DuplicateResource, "buy-second": protocol.SameRequest, "unwanted": protocol.Cancelled}
+	s.send("POST", "/create", `{"idempotencyKey":"replace","data":1,"replaces":"0198c0de-0000-7000-8000-000000000001"}`)
+	recorded := map[string]*protocol.Problem{"create-second": protocol.DuplicateResource, "replace": protocol.ResourceGone, "buy-second": protocol.SameRequest, "unwanted": protocol.Cancelled}
 	for key, want := range recorded {
 		record, err := s.node.Lookup(protocol.DefaultNamespace, key)
 		if err != nil || record.GetState() != fsm.State_COMPLETED {

@@ -1,15 +1,11 @@
 package api
 
 import (
-	"crypto/rand"
-	"fmt"
 	"net/url"
 	"strings"
 	"testing"
-	"time"
 
-	"github.com/onced/onced/internal/protocol"
-	"github.com/onced/onced/internal/tests/inprocess"
+	"github.com/onced/onced/fsm"
 )
 
 func TestAnIDMeansTheSameInEachSpelling(t *testing.T) {
@@ -25,13 +21,13 @@ func TestAnIDMeansTheSameInEachSpelling(t *testing.T) {
 	}
 }
 
-func TestADeleteByTheKeyIsRefusedWhileItsResourceExists(t *testing.T) {
+func TestADeleteByTheKeyIsRefusedWhileItsResourceIsStored(t *testing.T) {
 	s := newService(t)
 	create := func(key string) string {
 		return s.send("POST", "/create", `{"data":1}`, "Idempotency-Key", key).wants(201).json()["id"].(string)
 	}
 	var id string
-	for key, afterwards := range map[string]int{"signup-1": 204, "6F1C0B52-3A57-4C0E-9B1D-3F5A8E20C4D7": 204, "user/1": 400} {
+	for _, key := range []string{"signup-1", "6F1C0B52-3A57-4C0E-9B1D-3F5A8E20C4D7", "user/1"} {
 		id = create(key)
 		path := "/resources/" + url.PathEscape(key)
 		if p := s.send("DELETE", path, "").wantsProblem(400, "bad-request"); p["resource_id"] != id || !strings.Contains(p["detail"].(string), id) {
@@ -39,7 +35,7 @@ func TestADeleteByTheKeyIsRefusedWhileItsResourceExists(t *testing.T) {
 		}
 		s.send("GET", "/resources/"+id, "").wants(200)
 		s.send("DELETE", "/resources/"+id, "").wants(204)
-		s.send("DELETE", path, "").wants(afterwards)
+		s.send("DELETE", path+"?erase=true", "").wantsDetail(400, "bad-request", id)
 	}
 	successor := create(id) // its key is the id of a deleted resource, whose delete is then repeated
 	s.send("DELETE", "/resources/"+id, "").wants(204)
@@ -57,37 +53,20 @@ func TestAnOperatorDeletesATenantsResourceByItsNamespace(t *testing.T) {
 	s.as(shop, "GET", path, "").wants(200)
 	s.send("DELETE", path+"?namespace=shop", "").wants(204)
 	s.as(shop, "GET", path, "").wants(404)
-	s.send("DELETE", path, "").wants(204)
+	s.send("DELETE", path+"?namespace=shop", "").wants(204)
 }
 
-func TestWithoutHeadroomOnlyDeletesThatCopyNothingWork(t *testing.T) {
-	configs := inprocess.Configs(t, 1)
-	running := inprocess.Open(t, configs[0])
-	inprocess.AwaitReady(t, running)
-	serve := func(ttl time.Duration) *service {
-		return newService(t, func(c *Config) { c.Cluster, c.TTL, c.NewID = running, ttl, nil })
-	}
-	create := func(key string, ttl time.Duration) string {
-		data := make([]byte, 100<<10)
-		rand.Read(data)
-		return serve(ttl).send("POST", "/create", fmt.Sprintf(`{"data":"%x"}`, data), "Idempotency-Key", key).wants(201).header.Get("Location")
-	}
-	expired, live, forgotten := create("expired", time.Minute), create("live", 24*time.Hour), create("reused", time.Hour)
-	serve(0).send("DELETE", "/v1/keys/reused", "").wants(204)
-	create("reused", 24*time.Hour)
-
-	inprocess.Close(t, running)
-	configs[0].MaxStore, configs[0].Clock = 1000, func() time.Time { return time.Now().Add(time.Hour) }
-	running = inprocess.Start(t, configs)[0]
-	s := serve(0)
-	record, _ := running.Lookup(protocol.DefaultNamespace, "live")
-	s.send("DELETE", live, "").wantsDetail(507, "quota-exceeded", "raise --max-store", time.UnixMilli(record.ExpiresAt+999).UTC().Format(time.RFC3339))
+func TestWithoutRoomOnlyDeletesThatCopyNothingWork(t *testing.T) {
+	n := newNodeAt(t, fsm.UniqueLevel)
+	s := newService(t, func(c *Config) { c.Cluster = n })
+	n.cramped = true
+	live := "/resources/" + s.store("", "1")
+	forgotten := s.send("POST", "/create", `{"idempotencyKey":"k","data":1}`).header.Get("Location")
+	s.send("DELETE", "/v1/keys/k", "").wants(204)
+	s.send("DELETE", forgotten, "").wants(204)
+	s.send("DELETE", live, "").wantsDetail(507, "quota-exceeded", "upgrade all nodes")
 	s.send("GET", live, "").wants(200)
-	for _, path := range []string{expired, forgotten, expired} {
-		s.send("DELETE", path, "").wants(204)
-		s.send("GET", path, "").wants(404)
-	}
-	if s.log.Len() > 0 {
-		t.Errorf("each refusal is logged: %s", s.log)
-	}
+	n.apply(&fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: fsm.FollowLevel})
+	s.send("DELETE", live, "").wants(204)
+	s.send("GET", live, "").wants(404)
 }

@@ -6,7 +6,6 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/protocol"
 )
@@ -44,14 +43,13 @@ func TestAResourceIsFoundByItsUniqueValue(t *testing.T) {
 	s := newService(t, withUnique("v", "cards.0.id"))
 	for stored, sought := range map[string]string{
 		`"ann+shop@example.com"`: "ann+shop@example.com", `"\u00e9\/\"<&\u2028\n"`: "é/\"<&\u2028\n", `""`: "",
-		`7`: "7", `1.50`: "1.50", `-2e3`: "-2000", `9007199254740993`: "9007199254740993",
+		`7`: "7", `1.50`: "1.50", `-2e3`: "-2000", `9007199254740993`: "9007199254740993", `true`: "true",
 	} {
 		s.wantsFound("v", sought, "")
 		s.wantsFound("v", sought, s.store("", `{"v":`+stored+`}`))
 	}
-	s.store("", `{"v":true}`)
 	s.store("?namespace=shop", `{"v":"elsewhere"}`)
-	for _, near := range []string{"Ann+shop@example.com", "ann shop@example.com", "07", "7\n", "9007199254740992", "1e999", "true", "null", "elsewhere"} {
+	for _, near := range []string{"Ann+shop@example.com", "ann shop@example.com", "07", "7\n", "9007199254740992", "1e999", "True", "null", "elsewhere"} {
 		s.wantsFound("v", near, "")
 	}
 	s.wantsFound("cards.0.id", "c", s.store("", `{"cards":[{"id":"c"}]}`))
@@ -67,7 +65,7 @@ func TestAResourceIsFoundByItsUniqueValue(t *testing.T) {
 func TestAnIndexEntryCountsOnlyIfItsResourceHasTheValue(t *testing.T) {
 	const data = `{"v":1.000000000000000001,"w":2}`
 	old := newNodeAt(t, fsm.PaymentLevel)
-	rounded, _ := cluster.UniquesOf([]byte(`{"v":1,"w":2}`), []string{"v", "w"}, 2) // as release 0.1.0 stored them
+	rounded, _ := old.UniqueFields().ValuesOf([]byte(`{"v":1,"w":2}`), []string{"v", "w"}, 2) // as release 0.1.0 stored them
 	old.apply(&fsm.Command{
 		Kind: fsm.Kind_CREATE, Namespace: protocol.DefaultNamespace, Key: "k", Surface: fsm.Surface_SURFACE_CREATE, Ttl: 1000, ResourceId: "old",
 		Uniques: rounded, Response: fsm.NewResponse(201, nil, []byte(`{"id":"old","data":`+data+`}`)),

@@ -58,7 +58,7 @@ func (s *server) awaitResource(ctx context.Context, x *exchange, after string) (
 		if _, found, err = s.cluster.Resources(x.namespace, after, 0); found || err != nil {
 			return found, err
 		}
-		return false, protocol.Overloaded.With(fmt.Sprintf("%d followers are waiting at this node, which is its --max-waiters: try another node, or again later", s.cfg.MaxWaiters))
+		return false, protocol.Overloaded.With(fmt.Sprintf("%d lists are waiting at this node, which is its --max-waiters: try another node, or again later", s.cfg.MaxWaiters))
 	}
 	s.inFlight.Add(-1)
 	defer s.inFlight.Add(1)

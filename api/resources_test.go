@@ -11,7 +11,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/fsm/store"
 	"github.com/onced/onced/internal/protocol"
@@ -112,7 +111,7 @@ func TestADeleteRemovesTheUniqueValuesThatAnEarlierReleaseStored(t *testing.T) {
 	const data = `{"email":"a","cards":[{"id":1.000000000000000001}]}`
 	old := newNodeAt(t, fsm.PaymentLevel)
 	fields := []string{"email", "cards.0.id"}
-	values, _ := cluster.UniquesOf([]byte(data), fields, 2)
+	values, _ := old.UniqueFields().ValuesOf([]byte(data), fields, 2)
 	old.apply(&fsm.Command{
 		Kind: fsm.Kind_CREATE, Namespace: protocol.DefaultNamespace, Key: "k", Surface: fsm.Surface_SURFACE_CREATE, Ttl: 1000, ResourceId: "old",
 		Uniques: values, Response: fsm.NewResponse(201, nil, []byte(`{"id":"old","data":`+data+`}`)),
@@ -141,7 +140,7 @@ func TestTheResourcesOfEachReleaseAreDeletedWhole(t *testing.T) {
 				t.Fatal(err)
 			}
 			n := &node{Machine: machine, now: machine.Meta().Time, index: machine.Meta().AppliedIndex, changed: make(chan struct{})}
-			n.apply(&fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: fsm.UniqueLevel, UniqueFields: []string{"email"}})
+			n.apply(&fsm.Command{Kind: fsm.Kind_FEATURE_LEVEL, Level: fsm.FeatureLevel, UniqueFields: []string{"email"}})
 			all, _, err := n.Resources(protocol.DefaultNamespace, "", 1000)
 			if indexed, _ := n.HasEntries("email"); err != nil || len(all) < 100 || !indexed {
 				t.Fatalf("it has %d resources, indexed %v: %v", len(all), indexed, err)

@@ -311,12 +311,15 @@ func TestAnErasingDeleteLeavesNoCopyAtAnyNode(t *testing.T) {
 			c.wants(i, "DELETE", "/resources/"+id+"?erase=true", "", 204) // as after a lost response
 		}
 		time.Sleep(6 * time.Minute)
-		c.wants(2, "DELETE", "/resources/"+id+"?erase=true", "", 404)
+		c.wants(2, "DELETE", "/resources/"+id+"?erase=true", "", 204)
 
 		id = c.creates(0, "ann-returns", ann, 201)
 		c.wants(1, "DELETE", "/resources/"+id, "", 204)
-		c.wants(1, "DELETE", "/resources/"+id+"?erase=true", "", 404, "onced key erase")
 		c.creates(2, "ann-returns", ann, 201, id)
+		c.wants(1, "DELETE", "/resources/"+id+"?erase=true", "", 204)
+		for i := range c.nodes {
+			c.creates(i, "ann-returns", ann, 410)
+		}
 	})
 }
 

@@ -52,7 +52,7 @@ func (f slowSyncFile) Sync() error {
 // surge sends creates of 100 kB in an open loop.
 type surge struct {
 	*testCluster
-	response *fsm.Response
+	resource *fsm.Resource
 	keys     int
 	callers  sync.WaitGroup
 
@@ -86,7 +86,7 @@ func (s *surge) create(node *Node, key string) (pause time.Duration, ok bool) {
 	s.callers.Go(func() {
 		_, err := node.Begin(context.Background(), &fsm.Command{
 			Kind: fsm.Kind_CREATE, Namespace: "default", Key: key, Surface: fsm.Surface_SURFACE_CREATE, Fingerprint: []byte("f"),
-			Ttl: time.Hour.Milliseconds(), ResourceId: key, Response: s.response,
+			Ttl: time.Hour.Milliseconds(), Resource: s.resource,
 		}, 0)
 		done <- err
 	})
@@ -113,7 +113,7 @@ func TestAClusterWithSlowDisksWorksThroughASurgeAndRecovers(t *testing.T) {
 		})
 		document := make([]byte, 100_000)
 		rand.Read(document)
-		s := &surge{testCluster: c, response: fsm.NewResponse(201, nil, document)}
+		s := &surge{testCluster: c, resource: fsm.NewResource(document)}
 		defer s.callers.Wait()
 		const lease = 3 * time.Second
 		job := c.begin(1, claimOf("job", "a", lease, fsm.OnLapse_BLOCK), 0, fsm.Code_GRANTED).Record.Fence

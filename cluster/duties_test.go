@@ -126,7 +126,7 @@ func TestTheSweepKeepsUpWithManyCallers(t *testing.T) {
 						key := fmt.Sprint(caller, "-", i)
 						if _, err := n.Propose(t.Context(), &fsm.Command{
 							Kind: fsm.Kind_CREATE, Namespace: "default", Key: key, Surface: fsm.Surface_SURFACE_CREATE, Ttl: ttl.Milliseconds(),
-							ResourceId: key, Response: fsm.NewResponse(201, nil, nil),
+							Resource: fsm.NewResource(nil),
 						}); err != nil {
 							t.Error(err)
 							return

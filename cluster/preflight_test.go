@@ -51,7 +51,7 @@ func plant(t *testing.T, dir string, names ...string) {
 // stoppedWithAKey returns a stopped node that has the key "key", and its backup.
 func stoppedWithAKey(t *testing.T) (*testCluster, *bytes.Buffer) {
 	c, saved := startCluster(t, 1, nil), new(bytes.Buffer)
-	c.begin(0, createOf("key", "id", "a@example.com"), 0, fsm.Code_CREATED)
+	c.begin(0, createOf("key", "a@example.com"), 0, fsm.Code_CREATED)
 	orFatal(t, c.nodes[0].Backup(t.Context(), saved, nil))
 	c.stop(0)
 	return c, saved
@@ -141,7 +141,7 @@ func TestFilesOfOthersSurviveInALinkedState(t *testing.T) {
 		}
 		c.start(0)
 		c.awaitReady()
-		c.begin(0, createOf("key", "another", "b@example.com"), 0, fsm.Code_REPLAY)
+		c.begin(0, createOf("key", "b@example.com"), 0, fsm.Code_REPLAY)
 		for i, name := range append(foreign, leftovers...) {
 			if _, err := os.Stat(filepath.Join(dir, name)); (err == nil) != (i < len(foreign)) {
 				t.Errorf("%s exists: %t", name, err == nil)

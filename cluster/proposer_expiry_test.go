@@ -65,7 +65,7 @@ func TestTheLeaderWritesNoCommandThatHasExpiredInItsQueue(t *testing.T) {
 					key := fmt.Sprint("order-", n)
 					_, _ = c.nodes[n%voters].Propose(within(t, 3*time.Second), &fsm.Command{
 						Kind: fsm.Kind_CREATE, Namespace: "default", Key: key, Surface: fsm.Surface_SURFACE_CREATE, Fingerprint: []byte("f"),
-						Ttl: time.Hour.Milliseconds(), ResourceId: key, Response: fsm.NewResponse(201, nil, document),
+						Ttl: time.Hour.Milliseconds(), Resource: fsm.NewResource(document),
 					})
 				})
 			}

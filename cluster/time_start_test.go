@@ -89,7 +89,7 @@ func (s coldStart) test(t *testing.T) {
 func (s coldStart) stoppedCluster(t *testing.T) (c *testCluster, connectAll func()) {
 	c = startCluster(t, 3, nil)
 	c.transferTo(s.first)
-	c.begin(s.first, createOf("before", "before", "before"), 0, fsm.Code_CREATED)
+	c.begin(s.first, createOf("before", "before"), 0, fsm.Code_CREATED)
 	c.stop((s.first + 1) % 3)
 	c.stop((s.first + 2) % 3)
 	coldCreate(t, c.nodes[s.first], "uncommitted")
@@ -123,7 +123,7 @@ func (n starNetwork) Dial() func(context.Context, string) (net.Conn, error) {
 func coldCreate(t *testing.T, n *Node, key string) fsm.Code {
 	t.Helper()
 	id := fmt.Sprintf("%s-%s-%d", key, n.cfg.NodeID, time.Now().UnixMilli())
-	create := createOf(key, id, id)
+	create := createOf(key, id)
 	create.Ttl = coldTTL.Milliseconds()
 	o, err := n.Begin(within(t, 500*time.Millisecond), create, 0)
 	if err != nil && !errors.Is(err, ErrUnavailable) {
@@ -164,7 +164,7 @@ func TestTwoNodesWhoseClocksDisagreeServeAfterTheWaitAndWarn(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		c, log := restartTwoThatDisagree(t)
 		elected := time.Now()
-		c.begin(0, createOf("k", "k", "k"), 0, fsm.Code_CREATED)
+		c.begin(0, createOf("k", "k"), 0, fsm.Code_CREATED)
 		if took := time.Since(elected); (took - 30*time.Second).Abs() > time.Second {
 			t.Errorf("the first create took %v, want 30 s", took)
 		}
@@ -214,7 +214,7 @@ func TestOneSlowClockAtAStartExpiresNoKeyOfAnyNumberOfVoters(t *testing.T) {
 				c.start(i)
 			}
 			time.AfterFunc(10*time.Second, func() { c.skews[1].Store(0) })
-			first, retry := createOf("k", "first", "first"), createOf("k", "retry", "retry")
+			first, retry := createOf("k", "first"), createOf("k", "retry")
 			first.Ttl = time.Minute.Milliseconds()
 			c.begin(0, first, 0, fsm.Code_CREATED)
 			time.Sleep(15 * time.Second)

@@ -15,16 +15,16 @@ import (
 )
 
 // storeData creates a resource at node i, as the API does, and returns the status of the response.
-func (c *testCluster) storeData(i int, id, data string) int32 {
+func (c *testCluster) storeData(i int, key, data string) int32 {
 	c.t.Helper()
 	fields := c.nodes[i].UniqueFields()
-	uniques, err := UniquesOf([]byte(data), fields.Names(), fsm.MaxUniques)
+	uniques, err := fields.ValuesOf([]byte(data), fields.Names(), fsm.MaxUniques)
 	if err != nil {
 		c.t.Fatal(err)
 	}
 	return c.begin(i, &fsm.Command{
-		Kind: fsm.Kind_CREATE, Namespace: "default", Key: id, Surface: fsm.Surface_SURFACE_CREATE, Ttl: time.Hour.Milliseconds(), ResourceId: id,
-		Uniques: uniques, UniqueVersion: fields.Version(), Response: fsm.NewResponse(201, nil, []byte(`{"id":"`+id+`","data":`+data+`}`)),
+		Kind: fsm.Kind_CREATE, Namespace: "default", Key: key, Surface: fsm.Surface_SURFACE_CREATE, Ttl: time.Hour.Milliseconds(),
+		Uniques: uniques, UniqueVersion: fields.Version(), Resource: fsm.NewResource([]byte(data)),
 	}, 0, fsm.Code_CREATED).Record.Response.Status
 }
 
@@ -143,8 +143,8 @@ func TestADoubtfulFlagStopsANodeOnlyIfTheClusterDoesNotUseIt(t *testing.T) {
 		c.stop(i) // so its own state has neither name
 		c.addUnique("listed[a]")
 		c.begin(c.leader(), &fsm.Command{ // as a node of 0.18.0 has stored it
-			Kind: fsm.Kind_CREATE, Namespace: "default", Key: "k", Surface: fsm.Surface_SURFACE_CREATE, Ttl: 1000, ResourceId: "r1", UniqueVersion: 1,
-			Uniques: []*fsm.Unique{{Field: "stored[a]", Value: make([]byte, 32)}}, Response: fsm.NewResponse(201, nil, []byte(`{}`)),
+			Kind: fsm.Kind_CREATE, Namespace: "default", Key: "k", Surface: fsm.Surface_SURFACE_CREATE, Ttl: 1000, UniqueVersion: 1,
+			Uniques: []*fsm.Unique{{Field: "stored[a]", Value: make([]byte, 32)}}, Resource: fsm.NewResource([]byte(`{}`)),
 		}, 0, fsm.Code_CREATED)
 		for _, flag = range []string{"listed[a]", "stored[a]"} {
 			c.restart(i)

@@ -102,7 +102,7 @@ const maxSwept, valueWeight = 16 << 20, 1 << 10
 
 // sweepResource handles an entry of the due index that End.due has returned.
 func (t *transaction) sweepResource(at int64, target []byte) error {
-	key, retired := resourceKey(target)
+	key, retired := splitEndKey(target)
 	name := splitName(key)
 	r, err := readRow(t.batch, name.Namespace, name.Key)
 	if err != nil {

@@ -55,16 +55,19 @@ func TestHashLeavesOutWhatIsRaftsAlone(t *testing.T) {
 // It changes one field after the other. Hash each new field, or say here why not.
 func TestHashCoversEveryField(t *testing.T) {
 	leftOut := map[protoreflect.FullName]bool{
-		"onced.fsm.v1.Meta.applied_index":       true, // raft's
-		"onced.fsm.v1.Meta.applied_term":        true,
-		"onced.fsm.v1.Meta.configuration":       true,
-		"onced.fsm.v1.Meta.configuration_index": true,
-		"onced.fsm.v1.Outcome.record":           true, // never remembered
-		"onced.fsm.v1.Outcome.repeated":         true,
-		"onced.fsm.v1.Outcome.reason":           true,
-		"onced.fsm.v1.Outcome.count":            true,
-		"onced.fsm.v1.Outcome.former":           true,
-		"onced.fsm.v1.Outcome.restored_fence":   true,
+		"onced.fsm.v1.Meta.applied_index":        true, // raft's
+		"onced.fsm.v1.Meta.applied_term":         true,
+		"onced.fsm.v1.Meta.configuration":        true,
+		"onced.fsm.v1.Meta.configuration_index":  true,
+		"onced.fsm.v1.Response.data_of":          true, // never stored
+		"onced.fsm.v1.Resource.id":               true,
+		"onced.fsm.v1.Resource.expires_at":       true,
+		"onced.fsm.v1.Outcome.repeated":          true, // never remembered
+		"onced.fsm.v1.Outcome.expired_resources": true,
+		"onced.fsm.v1.Outcome.reason":            true,
+		"onced.fsm.v1.Outcome.count":             true,
+		"onced.fsm.v1.Outcome.former":            true,
+		"onced.fsm.v1.Outcome.restored_fence":    true,
 	}
 	for _, test := range []struct {
 		key  []byte
@@ -101,6 +104,8 @@ func TestHashCoversEveryField(t *testing.T) {
 			return &SameRequests{Requests: []*SameRequest{x}}, x
 		}},
 		{resourceKey, func() (message, proto.Message) { x := &Resource{Body: []byte("body")}; return x, x }},
+		{endKey(resourceKey), func() (message, proto.Message) { x := &End{}; return x, x }},
+		{metaKey, func() (message, proto.Message) { x := &UniqueField{}; return &Meta{UniqueFields: []*UniqueField{x}}, x }},
 		{doneKey, func() (message, proto.Message) { x := &Done{Outcome: &Outcome{Code: Code_OK}}; return x, x }},
 		{doneKey, func() (message, proto.Message) { x := &Done{Outcome: &Outcome{Code: Code_OK}}; return x, x.Outcome }},
 	} {

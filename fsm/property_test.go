@@ -24,8 +24,8 @@ func drawHistory(t *rapid.T) *history {
 	h.model.now, h.model.term = start, 1
 	h.entries = append(h.entries, LogEntry{Index: 1, Term: 1, Data: EncodeEntry(start, [][]byte{marshal(t, bindCommand())})})
 	h.want = append(h.want, []string{"OK"})
-	if rapid.Bool().Draw(t, "newest level") {
-		raise := &Command{Kind: Kind_FEATURE_LEVEL, Level: FeatureLevel}
+	if rapid.Bool().Draw(t, "high level") {
+		raise := &Command{Kind: Kind_FEATURE_LEVEL, Level: UniqueLevel} // later ones change only resources (resources_model_test.go)
 		h.entries = append(h.entries, LogEntry{Index: 2, Term: 1, Data: EncodeEntry(start, [][]byte{marshal(t, raise)})})
 		h.want = append(h.want, []string{h.model.do(raise)})
 	}
@@ -106,7 +106,7 @@ func drawCommand(t *rapid.T, m *model, n int) *Command {
 	}
 	switch kind {
 	case Kind_FEATURE_LEVEL:
-		c.Level = rapid.Uint32Range(0, FeatureLevel).Draw(t, "level")
+		c.Level = rapid.Uint32Range(0, UniqueLevel).Draw(t, "level")
 	case Kind_CLAIM:
 		c.Level = rapid.SampledFrom([]uint32{0, SpellingLevel, SpellingLevel}).Draw(t, "rules")
 		c.FormerNamespace = rapid.SampledFrom([]string{"", "old"}).Draw(t, "former")

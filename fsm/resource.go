@@ -19,12 +19,9 @@ func NewResource(data []byte) *Resource {
 	return &Resource{Body: body, Encoding: encoding, Size: int64(len(data)), DataOnly: true}
 }
 
-// Stored returns the uncompressed bytes of r: its data if DataOnly is set, and otherwise the same as Plain.
-func (r *Resource) Stored() ([]byte, error) { return plain(r.GetBody(), r.GetEncoding(), r.GetSize()) }
-
 // Plain returns the body of the response to r's create. The bytes may be those of r, so do not change them.
 func (r *Resource) Plain() ([]byte, error) {
-	body, err := r.Stored()
+	body, err := plain(r.GetBody(), r.GetEncoding(), r.GetSize())
 	if err == nil && r.GetDataOnly() {
 		body = encodeResource(r.Id, body)
 	}

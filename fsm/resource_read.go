@@ -104,7 +104,7 @@ func rowsOf(scan iter.Seq2[Pair, error]) iter.Seq2[row, error] {
 	return func(yield func(row, error) bool) {
 		var r row
 		for p, err := range scan {
-			key, isEnd := resourceKey(p.Key)
+			key, isEnd := splitEndKey(p.Key)
 			if err == nil && !bytes.Equal(key, r.key) {
 				if r.key != nil && !yield(r.joined(), nil) {
 					return

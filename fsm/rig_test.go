@@ -366,7 +366,15 @@ func (r *rig) recount() {
 		case tableDone:
 			due[string(appendDueKey(nil, decoded.(*Done).ExpiresAt, key))] = true
 		case tableResource:
-			resources++
+			resource, isEnd := splitEndKey(key)
+			if !isEnd {
+				resources++
+			} else if stored, _ := r.store.Get(resource); stored != nil {
+				at, target := decoded.(*End).due(resource)
+				if due[string(appendDueKey(nil, at, target))] = true; decoded.(*End).retired() {
+					resources--
+				}
+			}
 		case tableDue:
 			indexed[string(key)] = true
 		case tableBlocked:

@@ -138,7 +138,7 @@ func NewSalvage(into Store, readable iter.Seq2[Pair, error]) (*Salvage, error) {
 
 // recoverEnd stores the End that an entry of the due index stands for, if it is lost. Otherwise a deleted resource would return.
 func (t *transaction) recoverEnd(due int64, target []byte) error {
-	key, retired := resourceKey(target)
+	key, retired := splitEndKey(target)
 	if stored, err := t.batch.Get(endKey(key)); stored != nil || err != nil {
 		return err
 	}

@@ -228,7 +228,7 @@ func TestAnEntryStaysSafeWhateverAnOlderReleaseDoesToItsRecord(t *testing.T) {
 					t.Fatalf("%s, command %d: a %v gives %s, and without sizes %s; or the states differ", name, i, c.Kind, got, want)
 				}
 			}
-			both(0, &Command{Kind: Kind_FEATURE_LEVEL, Level: FeatureLevel})
+			both(0, &Command{Kind: Kind_FEATURE_LEVEL, Level: UniqueLevel})
 			for _, c := range kind.commands {
 				both(0, c)
 			}
@@ -308,7 +308,7 @@ func TestOnlyRecordsThatAreNotStandaloneAreReadWhenTheyAreDue(t *testing.T) {
 
 func TestTheSizeInTheDueIndexFollowsItsRecord(t *testing.T) {
 	r := newRig(t)
-	for _, c := range []*Command{{Kind: Kind_FEATURE_LEVEL, Level: FeatureLevel}, create("A", "id"), deleteResource("id"), erase(1)} {
+	for _, c := range []*Command{{Kind: Kind_FEATURE_LEVEL, Level: UniqueLevel}, create("A", "id"), deleteResource("id"), erase(1)} {
 		r.do(c)
 		record, _ := r.store.Get(claimedKey)
 		entry, _ := r.store.Get(dueAt(start+10_000, "k"))

@@ -47,8 +47,8 @@ func appendName(b []byte, table byte, namespace, name string) []byte {
 // endKey returns the key of a resource's End, which directly follows the resource in a scan.
 func endKey(resource []byte) []byte { return append(slices.Clip(resource), 0) }
 
-// resourceKey returns the key of the resource for a key of tableResource, and whether that is an endKey.
-func resourceKey(key []byte) (_ []byte, isEnd bool) { return bytes.CutSuffix(key, []byte{0}) }
+// splitEndKey returns the key of the resource for a key of tableResource, and whether that is an endKey.
+func splitEndKey(key []byte) (_ []byte, isEnd bool) { return bytes.CutSuffix(key, []byte{0}) }
 
 // splitName is the inverse of appendName.
 func splitName(key []byte) Key {
@@ -176,7 +176,7 @@ func openStored(p Pair) (any, error) {
 		m = new(Record)
 	case tableResource:
 		m = new(Resource)
-		if _, isEnd := resourceKey(p.Key); isEnd {
+		if _, isEnd := splitEndKey(p.Key); isEnd {
 			m = new(End)
 		}
 	case tableDone:

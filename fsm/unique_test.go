@@ -437,7 +437,7 @@ func TestTheSearchForAnHeirPassesNoFormerOwner(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if owner, _ := ownerOf(batch, "ns", value); owner != "r199" || batch.passed > 0 {
+	if owner, _ := tx.view().ownerOf("ns", value, ""); owner != "r199" || batch.passed > 0 {
 		t.Errorf("the owner is %q, and the scans have passed %d tombstones", owner, batch.passed)
 	}
 }

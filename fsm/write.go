@@ -125,10 +125,19 @@ func (t *transaction) resolve(s slot, c *Command) (*Outcome, error) {
 }
 
 // forget removes a record in any state, but a claim in flight only if c.Force is set. A resource
-// that was created under the key stays, with its unique values.
+// that was created under the key stays, with its unique values, unless its row was kept only for this record.
 func (t *transaction) forget(s slot, c *Command) (*Outcome, error) {
 	if s.rec.inFlight(t.meta.Time) && !c.Force {
 		return &Outcome{Code: Code_IN_FLIGHT, Record: s.rec}, nil
+	}
+	if s.rec.ResourceId != "" {
+		r, err := readRow(t.batch, s.namespace, s.rec.ResourceId)
+		if err != nil {
+			return nil, err
+		}
+		if r.end.retired() {
+			t.removeRow(r)
+		}
 	}
 	return done(), t.remove(s)
 }

@@ -157,7 +157,7 @@ func fillingStoreFindings(s Cluster) []Finding {
 func spaceAdvice(s Cluster) string {
 	free := "Wait until keys expire"
 	if r := s.Records; r.Resources > 0 {
-		free = fmt.Sprintf("It has %d keys, which expire, and %d resources, which do not. Delete resources whose keys have expired", r.Keys(), r.Resources)
+		free = fmt.Sprintf("It has %d keys, which expire, and %d resources, which do not by default. Delete resources whose keys have expired", r.Keys(), r.Resources)
 	}
 	return free + ", or raise the limit on " + restartAdvice(s) + "."
 }
@@ -272,7 +272,7 @@ func BuildFindings(f UniqueField, s Cluster) []Finding {
 	case f.State != UniqueBuilding && f.State != UniqueChecking:
 	case f.StuckAt != nil:
 		return finding(Notice, build+" is stuck at the resource "+f.StuckAt.ID,
-			"That resource, in the namespace %q, has more than %d values in the unique fields. Delete it, or remove the field.", f.StuckAt.Namespace, fsm.MaxIndexedValues)
+			"That resource, in the namespace %q, has more than %d values in the unique fields, or several in two parts of this one. Delete it, or remove the field.", f.StuckAt.Namespace, fsm.MaxIndexedValues)
 	case s.count(func(n Node) bool { return n.ID == s.Leader && n.full() }) > 0:
 		return finding(Notice, build+" waits", "The store has reached --max-store. The build continues once there is space.")
 	}

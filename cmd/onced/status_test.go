@@ -224,7 +224,7 @@ func TestStatusSaysWhatWillHurt(t *testing.T) {
 		{store("79"), "", ""},
 		{store("80"), "The store of n1 is at 80% of --max-store", ""},
 		{store("100"), "", "The store of n1 has reached --max-store. New keys get 507"},
-		{`"records":{"resources":7},` + store("100"), "", "0 keys, which expire, and 7 resources, which do not. Delete resources"},
+		{`"records":{"resources":7},` + store("100"), "", "0 keys, which expire, and 7 resources, which do not by default. Delete resources"},
 		{token("old", "15"), "The old secret of the token shop expires in 5h. It was used 2s ago", ""},
 		{token("old", "15"), "An onced library keeps the old secret until a node rejects it", ""},
 		{token("current", "10"), "The token shop has expired. It was used 2s ago", ""},

@@ -77,6 +77,15 @@ func TestNoLaterBackupHasErasedData(t *testing.T) {
 		"resource": func(key, text string) [][]string {
 			return [][]string{{"resource", "delete", "--erase", field("id", "resource", "create", key, "--data", `"`+text+`"`)}}
 		},
+		"replaced-resource": func(key, text string) [][]string {
+			id := field("id", "resource", "create", key, "--data", `"`+text+`"`)
+			c.mustCreate(0, key+"-successor", `1,"replaces":"`+id+`"`)
+			return [][]string{{"resource", "delete", "--erase", id}}
+		},
+		"swept-resource": func(key, text string) [][]string { // its row is gone before the erase
+			id := field("id", "resource", "create", key, "--data", `"`+text+`"`)
+			return [][]string{{"key", "forget", key}, {"resource", "delete", id}, {"resource", "delete", "--erase", id}}
+		},
 		"deleted-resource": func(key, text string) [][]string {
 			return [][]string{{"resource", "delete", field("id", "resource", "create", key, "--data", `"`+text+`"`)}, {"backup", "-"}, {"key", "erase", key}}
 		},

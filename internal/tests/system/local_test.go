@@ -67,7 +67,7 @@ func TestTheTutorialAndTheHTTPAPICanBePasted(t *testing.T) {
 		resources, pastedFrom(t, "../../../docs/import.md"), tutorial[last:],
 		[]pasted{{commands: "if curl -s http://127.0.0.1:8000/livez; then exit 1; fi\ntest ! -e \"$ONCED_CLUSTER_DIR\"\n"}})
 	printed := strings.Join(pasteLocally(t, blocks, "scripts/chaos failover", "true"), "") // the README's test runs it
-	want := []string{"201", "201+", "201", "201", "409", "201", "201+", "201", "204", "204", "410"}
+	want := []string{"201", "201+", "201", "201", "409", "201", "201+", "201", "204", "204", "410", "201", "409", "201", "409"}
 	if got := statuses(printed); !slices.Equal(got, want) || !strings.Contains(printed, "\nOK: ") || !strings.Contains(printed, " api apis/n") {
 		t.Errorf("the responses are %v, want %v, a good verdict of the load, and HAProxy's log:\n%s", got, want, printed)
 	}
