@@ -1,4 +1,5 @@
-// Signup is a stateless service whose sign-ups are safe to retry at any instance. README.md shows how to run it.
+// Signup is a stateless service whose sign-ups are safe to retry at any instance, and a worker that
+// sends each user one mail. README.md shows how to run them.
 package main
 
 import (
@@ -16,7 +17,9 @@ import (
 	"net/http"
 	"net/mail"
 	"os"
+	"os/signal"
 	"strings"
+	"syscall"
 	"time"
 	"unicode/utf8"
 
@@ -25,9 +28,14 @@ import (
 
 var (
 	listen  = flag.String("listen", "127.0.0.1:8080", "the address to serve")
-	nodes   = flag.String("nodes", "127.0.0.1:8001,127.0.0.1:8002,127.0.0.1:8003", "the nodes of a cluster with the unique field email")
+	nodes   = flag.String("nodes", "127.0.0.1:8001,127.0.0.1:8002,127.0.0.1:8003", "the nodes of the cluster")
 	mailbox = flag.String("mailbox", "mail.txt", "the file that gets the welcome mails")
+	worker  = flag.Bool("worker", false, "send the mails instead of serving")
+	lease   = flag.Duration("lease", 30*time.Second, "how long a mail's key stays claimed after the worker has died")
 )
+
+// emailField is a unique field. onced applies its functions, so we store and search an address as it was typed.
+const emailField = "lower(trim(email))"
 
 // rounds is the cost of a new password hash. Each user's number is stored, so you can raise it.
 const rounds = 600_000
@@ -41,9 +49,9 @@ type user struct { // the data of a resource
 	Hash   []byte `json:"hash"`
 }
 
-func (u user) matches(in credentials) bool {
-	sum := hash(in.Password, u.Salt, cmp.Or(u.Rounds, 600_000)) // the example of 0.11.0 stored no rounds
-	return subtle.ConstantTimeCompare(sum, u.Hash) == 1 && u.Email == in.Email
+func (u user) hasPassword(password string) bool {
+	sum := hash(password, u.Salt, cmp.Or(u.Rounds, 600_000)) // the example of 0.11.0 stored no rounds
+	return subtle.ConstantTimeCompare(sum, u.Hash) == 1
 }
 
 func main() {
@@ -52,14 +60,35 @@ func main() {
 	if err != nil {
 		log.Fatal(err)
 	}
-	// A search fails if the cluster lacks the unique field, or is still building it.
-	if _, err := onced.FindResource(context.Background(), "email", ""); err != nil && !errors.Is(err, client.ErrNotFound) {
-		log.Fatalf("start the nodes with `scripts/cluster up --unique email`: %v", err)
+	for _, field := range []string{emailField, "worker"} {
+		// A search fails if the cluster lacks the unique field, or is still building it.
+		if _, err := onced.FindResource(context.Background(), field, ""); err != nil && !errors.Is(err, client.ErrNotFound) {
+			log.Fatalf("start the nodes with `scripts/cluster up --unique '%s' --unique worker`: %v", emailField, err)
+		}
+	}
+	if *worker {
+		runWorker(onced)
+		return
 	}
 	http.Handle("POST /signup", handle(onced, signUp))
 	http.Handle("POST /login", handle(onced, logIn))
 	log.Printf("serving http://%s", *listen)
 	log.Fatal((&http.Server{Addr: *listen, ReadTimeout: 10 * time.Second}).ListenAndServe())
+}
+
+// runWorker runs the worker until a signal ends it. After an error, it exits with the status 1.
+func runWorker(onced *client.Client) {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	context.AfterFunc(ctx, stop) // a second signal ends the process at once
+	err := work(ctx, onced)
+	if errors.Is(err, context.Canceled) {
+		err = nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 25*time.Second)
+	defer cancel()
+	if err := errors.Join(err, onced.Shutdown(ctx)); err != nil {
+		log.Fatalf("the worker has stopped: %v", err)
+	}
 }
 
 func signUp(onced *client.Client, r *http.Request, in credentials) (status int, text string) {
@@ -71,8 +100,7 @@ func signUp(onced *client.Client, r *http.Request, in credentials) (status int, 
 	if strings.ContainsRune(in.Email+in.Password, utf8.RuneError) {
 		return http.StatusBadRequest, "send the e-mail address and the password as UTF-8, without the replacement character U+FFFD"
 	}
-	ctx := context.WithoutCancel(r.Context()) // a caller that disconnects still gets its mail
-	id, err := createUser(ctx, onced, "signup:"+key, in)
+	id, err := createUser(r.Context(), onced, "signup:"+key, in)
 	switch {
 	case errors.Is(err, client.ErrDuplicateResource):
 		return http.StatusConflict, "this e-mail address is taken"
@@ -81,13 +109,6 @@ func signUp(onced *client.Client, r *http.Request, in credentials) (status int, 
 	case errors.Is(err, client.ErrKeyInvalid):
 		return http.StatusBadRequest, "use up to 248 visible ASCII characters as the Idempotency-Key"
 	case err != nil:
-		return unavailable(err)
-	}
-	// A replay comes here too, since the original request may have died before its mail.
-	err = onced.Do(ctx, "welcome:"+id, func(context.Context, client.Claim) error { return sendWelcome(in.Email) })
-	if errors.Is(err, client.ErrOutcomeUnknown) { // no retry sends it again, and the user exists
-		log.Printf("the mail welcome:%s may be lost: %v", id, err)
-	} else if err != nil {
 		return unavailable(err)
 	}
 	return http.StatusCreated, id
@@ -122,7 +143,7 @@ func checkRetry(response []byte, in credentials) (id string, _ error) {
 		ID   string
 		Data user
 	}
-	if json.Unmarshal(response, &original) != nil || !original.Data.matches(in) {
+	if json.Unmarshal(response, &original) != nil || !strings.EqualFold(original.Data.Email, in.Email) || !original.Data.hasPassword(in.Password) {
 		return "", client.ErrKeyReused
 	}
 	return original.ID, nil
@@ -130,26 +151,17 @@ func checkRetry(response []byte, in credentials) (id string, _ error) {
 
 func logIn(onced *client.Client, r *http.Request, in credentials) (status int, text string) {
 	var stored user
-	found, err := onced.FindResource(r.Context(), "email", in.Email)
+	found, err := onced.FindResource(r.Context(), emailField, in.Email)
 	if err == nil {
 		err = json.Unmarshal(found.Data, &stored)
 	}
 	if err != nil && !errors.Is(err, client.ErrNotFound) {
 		return unavailable(err)
 	}
-	if !stored.matches(in) { // an unknown user has no hash
+	if !stored.hasPassword(in.Password) { // an unknown user has no hash
 		return http.StatusUnauthorized, "wrong e-mail address or password"
 	}
 	return http.StatusOK, found.ID
-}
-
-func sendWelcome(email string) error {
-	file, err := os.OpenFile(*mailbox, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o600)
-	if err != nil {
-		return fmt.Errorf("%w: %w", client.ErrNothingDone, err) // so a retry sends the mail
-	}
-	_, err = fmt.Fprintf(file, "Welcome, %s!\n", email)
-	return errors.Join(err, file.Close())
 }
 
 func hash(password, salt string, rounds int) []byte {
@@ -170,9 +182,8 @@ func handle(onced *client.Client, serve func(*client.Client, *http.Request, cred
 	return func(w http.ResponseWriter, r *http.Request) {
 		var in credentials
 		err := json.NewDecoder(http.MaxBytesReader(w, r.Body, 4096)).Decode(&in)
-		in.Email = strings.ToLower(in.Email) // onced compares unique values exactly
 		status, text := http.StatusBadRequest, `send {"email":"ann@example.com","password":"…"}`
-		if to, _ := mail.ParseAddress(in.Email); err == nil && to != nil && to.Address == in.Email && in.Password != "" {
+		if to, _ := mail.ParseAddress(in.Email); err == nil && to != nil && to.Address == strings.TrimSpace(in.Email) && in.Password != "" {
 			status, text = serve(onced, r, in)
 		}
 		w.WriteHeader(status)

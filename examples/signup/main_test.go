@@ -6,9 +6,7 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"os"
 	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -22,19 +20,25 @@ import (
 
 var program = process.Program("signup", "build", ".", "./examples/signup")
 
-// start starts an instance, and returns its address. It does not wait for it.
-func start(t *testing.T, cluster process.Cluster, mailFile string) (addr string, _ *process.Process) {
+var uniqueFields = []string{"--unique", emailField, "--unique", "worker"}
+
+func run(t *testing.T, cluster process.Cluster, flags ...string) *process.Process {
 	t.Helper()
 	binary, err := program()
-	if err != nil {
-		t.Fatal(err)
-	}
-	addr = loopback.FreeFor(t, 1)[0]
-	cmd := exec.Command(binary, "--listen", addr, "--nodes", strings.Join(cluster.URLs(), ","), "--mailbox", mailFile)
+	must(t, err)
 	instance := new(process.Process)
-	instance.EndWith(t, "signup")
-	must(t, instance.Start(cmd))
-	return addr, instance
+	instance.EndWith(t, "signup "+flags[0])
+	must(t, instance.Start(exec.Command(binary, append(flags, "--nodes", strings.Join(cluster.URLs(), ","))...)))
+	return instance
+}
+
+// serve starts an instance, and returns its address once it listens.
+func serve(t *testing.T, cluster process.Cluster) string {
+	t.Helper()
+	addr := loopback.FreeFor(t, 1)[0]
+	run(t, cluster, "--listen", addr)
+	must(t, process.AwaitListening(addr))
+	return addr
 }
 
 func must(t *testing.T, err error) {
@@ -64,60 +68,39 @@ func post(addr, path, key, email, password string) string {
 	return fmt.Sprint(resp.StatusCode, " ", strings.TrimSpace(string(body)))
 }
 
-func leaderOf(t *testing.T, cluster process.Cluster) (leader *process.Node) {
-	must(t, eventually.NoError(func() error {
-		resp, err := http.Get(cluster.URLs()[0] + "/v1/cluster")
-		if err != nil {
-			return err
-		}
-		defer resp.Body.Close()
-		var status struct{ Leader string }
-		err = json.NewDecoder(resp.Body).Decode(&status)
-		i := slices.IndexFunc(cluster, func(n *process.Node) bool { return n.ID == status.Leader })
-		if i < 0 {
-			return errors.Join(errors.New("there is no leader"), err)
-		}
-		leader = cluster[i]
-		return nil
-	}))
-	return leader
-}
-
 func TestEachSignUpHappensOnceThoughTheLeaderDies(t *testing.T) {
-	cluster, mailFile := process.StartCluster(t, 3, "--unique", "email"), filepath.Join(t.TempDir(), "mail.txt")
-	first, _ := start(t, cluster, mailFile)
-	second, _ := start(t, cluster, mailFile)
-	must(t, errors.Join(process.AwaitListening(first), process.AwaitListening(second)))
+	cluster := process.StartCluster(t, 3, uniqueFields...)
+	first, second := serve(t, cluster), serve(t, cluster)
 
 	// Each user signs up at both instances at once. The leader dies while the third does.
 	const users = 5
 	email := func(i int) string { return fmt.Sprintf("user%d@example.com", i) }
-	var responses, wantMails []string
+	var responses, ids []string
 	for i := range users {
 		var atFirst, atSecond string
 		var both sync.WaitGroup
 		both.Go(func() { atFirst = post(first, "/signup", fmt.Sprint(i), email(i), "secret") })
 		both.Go(func() { atSecond = post(second, "/signup", fmt.Sprint(i), email(i), "secret") })
 		if i == 2 {
-			leaderOf(t, cluster).Kill()
+			cluster.KillLeader(t)
 		}
 		if both.Wait(); atFirst != atSecond || !strings.HasPrefix(atFirst, "201 ") {
 			t.Fatalf("%s gets %q and %q", email(i), atFirst, atSecond)
 		}
-		responses, wantMails = append(responses, atFirst), append(wantMails, "Welcome, "+email(i)+"!\n")
+		responses, ids = append(responses, atFirst), append(ids, strings.TrimPrefix(atFirst, "201 "))
 	}
 
 	for _, c := range []struct{ path, key, email, password, want string }{
 		{"/signup", "0", email(0), "secret", responses[0]}, // the dead leader committed its original
 		{"/signup", "0", email(0), "another", "422 "},
 		{"/signup", "0", "other@example.com", "secret", "422 "},
-		{"/signup", "new", strings.ToUpper(email(0)), "secret", "409 "},
+		{"/signup", "new", strings.ToUpper(email(0)) + " ", "secret", "409 "},
 		{"/signup", "", "other@example.com", "secret", "400 "},
 		{"/signup", "two words", "other@example.com", "secret", "400 "},
 		{"/signup", "newer", "Ann <other@example.com>", "secret", "400 "},
 		{"/signup", "newer", "other@example.com", "\xe4\xf6\xfc", "400 "},
 		{"/signup", "newer", "other@example.com", `\udce4`, "400 "},
-		{"/login", "", email(0), "secret", "200 " + strings.TrimPrefix(responses[0], "201 ")},
+		{"/login", "", " " + strings.ToUpper(email(0)), "secret", "200 " + ids[0]},
 		{"/login", "", email(0), "another", "401 "},
 		{"/login", "", "other@example.com", "secret", "401 "},
 	} {
@@ -126,34 +109,20 @@ func TestEachSignUpHappensOnceThoughTheLeaderDies(t *testing.T) {
 		}
 	}
 
-	third, _ := start(t, cluster, mailFile) // an instance also starts while a node is down
-	must(t, process.AwaitListening(third))
+	serve(t, cluster) // an instance also starts while a node is down
 
 	var stored []string
 	for resource, err := range clientOf(t, cluster).Resources(t.Context()) {
 		must(t, err)
 		stored = append(stored, "201 "+resource.ID)
 	}
-	if slices.Sort(responses); !slices.Equal(stored, responses) {
+	if !slices.Equal(stored, responses) {
 		t.Errorf("the resources are %q, want %q", stored, responses)
 	}
-	if mails, err := os.ReadFile(mailFile); err != nil || string(mails) != strings.Join(wantMails, "") {
-		t.Errorf("the mails are %q, %v, want %q", mails, err, wantMails)
-	}
-}
 
-func TestARetrySendsTheMailThatFailed(t *testing.T) {
-	missing := filepath.Join(t.TempDir(), "missing")
-	mailFile := filepath.Join(missing, "mail.txt")
-	addr, _ := start(t, process.StartCluster(t, 1, "--unique", "email"), mailFile)
-	must(t, process.AwaitListening(addr))
-	failed := post(addr, "/signup", "k", "ann@example.com", "secret")
-	must(t, os.Mkdir(missing, 0o700))
-	retry := post(addr, "/signup", "k", "ann@example.com", "secret")
-	mails, err := os.ReadFile(mailFile)
-	if !strings.HasPrefix(failed, "503 ") || !strings.HasPrefix(retry, "201 ") || string(mails) != "Welcome, ann@example.com!\n" {
-		t.Errorf("got %q, then %q, and the mails %q, %v", failed, retry, mails, err)
-	}
+	worker := startWorker(t, cluster)
+	awaitCursor(t, clientOf(t, cluster), ids[users-1])
+	worker.hasSent(t, ids...)
 }
 
 func clientOf(t *testing.T, cluster process.Cluster) *client.Client {
@@ -182,9 +151,8 @@ func TestOnlyTheSlowHashDependsOnThePassword(t *testing.T) {
 }
 
 func TestEarlierUsersCanRetryAndLogIn(t *testing.T) {
-	cluster := process.StartCluster(t, 1, "--unique", "email")
-	addr, _ := start(t, cluster, os.DevNull)
-	must(t, process.AwaitListening(addr))
+	cluster := process.StartCluster(t, 1, uniqueFields...)
+	addr := serve(t, cluster)
 	for email, fields := range map[string]string{ // the hashes of "secret" are from Python's hashlib
 		"of-0.11.0@example.com":    `"hash":"m/4sYhklk+L+0qx3RlbYjEorbC+HcaIdf/uqrJZxiRQ="`,
 		"fewer-rounds@example.com": `"hash":"+5EucsYy3A/gKGtdcsiRzirfY23omTck3JXfsWbn+xs=","rounds":1000`,
@@ -205,22 +173,21 @@ func TestEarlierUsersCanRetryAndLogIn(t *testing.T) {
 }
 
 func TestItDoesNotStartWithoutTheUniqueField(t *testing.T) {
-	_, instance := start(t, process.StartCluster(t, 1, "--unique", "phone"), os.DevNull)
-	if status, err := instance.Wait(); status != 1 || !strings.Contains(instance.Log.String(), "up --unique email") {
+	instance := run(t, process.StartCluster(t, 1, "--unique", "email"), "--listen", "127.0.0.1:0")
+	if status, err := instance.Wait(); status != 1 || !strings.Contains(instance.Log.String(), "up --unique '"+emailField) {
 		t.Errorf("the exit status is %d, %v", status, err)
 	}
 }
 
 func TestAnAddressStaysUniqueAtANodeWithoutTheFlag(t *testing.T) {
-	cluster := process.StartCluster(t, 1, "--unique", "email")
+	cluster := process.StartCluster(t, 1, uniqueFields...)
 	_, err := clientOf(t, cluster).CreateResource(t.Context(), user{Email: "ann@example.com"}, client.CreateOptions{})
 	must(t, err)
 	cluster[0].Kill()
 	binary, err := process.Onced()
 	must(t, err)
 	must(t, errors.Join(cluster[0].Serve(binary, "--peers", cluster.Peers()), cluster[0].AwaitReady()))
-	addr, _ := start(t, cluster, os.DevNull)
-	must(t, process.AwaitListening(addr))
+	addr := serve(t, cluster)
 	if got := post(addr, "/signup", "k", "ann@example.com", "secret"); !strings.HasPrefix(got, "409 ") {
 		t.Errorf("got %q", got)
 	}

@@ -49,6 +49,13 @@ func (p *Process) Start(cmd *exec.Cmd) error {
 	return nil
 }
 
+// Restart runs the command of the last start again, with its output in the log.
+func (p *Process) Restart() error {
+	cmd := exec.Command(p.Cmd.Path, p.Cmd.Args[1:]...)
+	cmd.Env, cmd.Dir = p.Cmd.Env, p.Cmd.Dir
+	return p.Start(cmd)
+}
+
 // Up reports whether it runs, paused or not.
 func (p *Process) Up() bool {
 	select {
