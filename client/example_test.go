@@ -52,11 +52,11 @@ func ExampleClient_CreateResource_replace() {
 		log.Fatal(err)
 	}
 	defer c.CloseIdleConnections()
-	hold, err := c.CreateResource(ctx, Ticket{"hold", "gala", "A7"}, client.CreateOptions{Key: "hold-7", ExpiresIn: 10 * time.Minute})
+	hold, err := c.CreateResource(ctx, Ticket{"hold", "gala", "A7"}, client.CreateOptions{Key: "hold-A7", ExpiresIn: 10 * time.Minute})
 	if err != nil {
 		log.Fatal(err) // ErrDuplicateResource: the seat is taken
 	}
-	order, err := c.CreateResource(ctx, Ticket{"order", "gala", "A7"}, client.CreateOptions{Key: "order-7", Replaces: hold.ID})
+	order, err := c.CreateResource(ctx, Ticket{"order", "gala", "A7"}, client.CreateOptions{Key: "order-A7", Replaces: hold.ID})
 	if err != nil {
 		log.Fatal(err) // ErrResourceGone: the hold has ended
 	}
