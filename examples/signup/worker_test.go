@@ -90,6 +90,18 @@ func (w workerProcess) revive(t *testing.T, onced *client.Client) {
 	must(t, w.Restart())
 }
 
+// killAfterNextMail polls faster than package eventually, so that a kill without a delay tends to hit Do, and a later one the save.
+func (w workerProcess) killAfterNextMail(t *testing.T, onced *client.Client, delay time.Duration) {
+	t.Helper()
+	for before, deadline := len(w.sent()), time.Now().Add(eventually.Timeout); len(w.sent()) == before; time.Sleep(200 * time.Microsecond) {
+		if w.revive(t, onced); time.Now().After(deadline) {
+			t.Fatal("the worker sends no mail")
+		}
+	}
+	time.Sleep(delay)
+	w.Kill()
+}
+
 func TestEachUserGetsOneMailThroughKillsAndExpiries(t *testing.T) {
 	const ttl = 3 * time.Second
 	cluster := process.StartCluster(t, 3, append([]string{"--ttl", ttl.String()}, uniqueFields...)...)
@@ -105,8 +117,7 @@ func TestEachUserGetsOneMailThroughKillsAndExpiries(t *testing.T) {
 			ids = append(ids, addUser(t, onced, fmt.Sprint("user", round, ".", i)))
 		}
 		began := time.Now()
-		eventually.True(t, "a mail", func() bool { worker.revive(t, onced); return len(worker.sent()) > len(want) })
-		worker.Kill()
+		worker.killAfterNextMail(t, onced, time.Duration(round%4)*time.Millisecond)
 		worker.revive(t, onced)
 		restartLeader := cluster.KillLeader(t)
 		eventually.True(t, "the other mails", func() bool { worker.revive(t, onced); return cursorOf(t, onced) == ids[len(ids)-1] })
