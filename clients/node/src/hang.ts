@@ -11,8 +11,12 @@
 //
 // If the network or this process is slow, all probes are slow alike. Then n1 responds first, and
 // keeps its calls.
+//
+// A follower always has a request waiting, so it would probe five times a second. It probes only a node
+// that has been silent for 2 s.
 
 const probeAfter = 200;
+export const followerProbeAfter = 2_000;
 const headStart = 400;
 export const probeTimeout = 2_000;
 /** How often a waiting call looks at the probes. */
@@ -36,10 +40,12 @@ export class Pulse {
     this.#heardAt = performance.now();
   }
 
-  /** Calls `giveUp` if the node hangs. Returns a function that ends the watch. */
-  watch(others: Pulse[], giveUp: () => void): () => void {
+  /** Calls `giveUp` if the node hangs. It is probed once it has been silent for `silence` ms. Returns a function that ends the watch. */
+  watch(others: Pulse[], giveUp: () => void, silence = probeAfter): () => void {
     const look = () => {
-      if (this.#hangs(others)) giveUp();
+      const left = Math.min(silence, this.#heardAt + silence - performance.now());
+      if (left > 0) timer = setTimeout(look, Math.max(lookEvery, left));
+      else if (this.#hangs(others)) giveUp();
       else timer = setTimeout(look, lookEvery);
     };
     let timer = setTimeout(look, probeAfter);
@@ -47,7 +53,6 @@ export class Pulse {
   }
 
   #hangs(others: Pulse[]): boolean {
-    if (performance.now() - this.#heardAt < probeAfter) return false;
     this.#probe();
     const overdueAt = this.#probedAt + headStart;
     if (!this.#probing || performance.now() < overdueAt || this.#heardAt > this.#probedAt) return false;

@@ -3,7 +3,7 @@ if (parseInt(process.versions.node) < 26) throw new Error(`onced needs Node.js 2
 
 export { type Adapter, drizzleAdapter, knexAdapter, type Transaction } from "./adapters.js";
 export type { Config } from "./config.js";
-export { Cancelled, Completed, DuplicateResource, InProgress, KeyReused, NotFound, NothingDone, OncedError, OutcomeUnknown, ResponseNotKept, SameRequest, Unavailable } from "./errors.js";
+export { Cancelled, Completed, DuplicateResource, InProgress, KeyReused, NotFound, NothingDone, OncedError, OutcomeUnknown, ResourceGone, ResponseNotKept, SameRequest, Unavailable } from "./errors.js";
 export { type Answer, type Booked, isFirstCharge, Ledger, type Work } from "./ledger.js";
 export { type Attempt, type CancelOptions, type Claim, Onced, type Options } from "./once.js";
-export type { Created, CreateOptions, DeleteOptions, ListOptions, Resource, ResourcePage } from "./resources.js";
+export type { Created, CreateOptions, DeleteOptions, IterateOptions, ListOptions, Resource, ResourcePage } from "./resources.js";

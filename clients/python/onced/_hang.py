@@ -11,17 +11,22 @@ node, which is probed later, responds sooner:
 
 If the network or this process is slow, all probes are slow alike. Then n1 responds first, and keeps
 its calls.
+
+A follower always has a request waiting, so it would probe five times a second. It probes only a node
+that has been silent for 2 s.
 """
 
 from __future__ import annotations
 
 import math
+import threading
 import time
 from collections.abc import Callable, Sequence
 
 from ._step import Step
 
 _PROBE_AFTER, _HEAD_START, _PROBE_TIMEOUT = 0.2, 0.4, 2.0
+_FOLLOWER_PROBE_AFTER = 2.0
 # How often a waiting call looks at the probes.
 _LOOK_EVERY = 0.05
 # A try with less time than this is not worth watching.
@@ -49,13 +54,20 @@ class Pulse:
         """Wait for a request to the node. Return True as soon as the node hangs."""
         pause = _PROBE_AFTER
         while not responds_within(pause):
-            if self._hangs(others):
+            if self._hangs(others, _PROBE_AFTER):
                 return True
             pause = _LOOK_EVERY
         return False
 
-    def _hangs(self, others: Sequence[Pulse]) -> bool:
-        if time.monotonic() - self._heard_at < _PROBE_AFTER:
+    def hangs_or_stops(self, responds_within: Callable[[float], bool], others: Sequence[Pulse], stop: threading.Event) -> bool:
+        """Wait for a follower's request to the node. Return True as soon as the node hangs, or `stop` is set."""
+        while not responds_within(_PROBE_AFTER):
+            if stop.is_set() or (others and self._hangs(others, _FOLLOWER_PROBE_AFTER)):
+                return True
+        return False
+
+    def _hangs(self, others: Sequence[Pulse], silence: float) -> bool:
+        if time.monotonic() - self._heard_at < silence:
             return False
         self._probe()
         overdue_at = self._probed_at + _HEAD_START
