@@ -56,6 +56,7 @@ func TestClients(t *testing.T) {
 
 	// Coroutines use the same code as threads to reach a cluster.
 	direct := slices.DeleteFunc(slices.Clone(languages), func(l language) bool { return l.name == "asyncio" })
+	withGo := append(slices.Clone(languages), surface("do", inGo))
 	t.Run("all", func(t *testing.T) {
 		t.Run("plain", func(t *testing.T) {
 			t.Parallel()
@@ -106,6 +107,19 @@ func TestClients(t *testing.T) {
 				testRestart(t, l)
 			})
 		}
+		for _, l := range withGo {
+			t.Run("a follower, "+l.name, func(t *testing.T) {
+				t.Parallel()
+				testFollowerOutlastsItsTimeout(t, plain, l)
+				testFollowerDoesNotSpin(t, l)
+				testIdleFollower(t, l)
+				testRefusedFollower(t, plain, secure, l)
+			})
+		}
+		t.Run("followers at an older node", func(t *testing.T) {
+			t.Parallel()
+			testNodeWithoutFollowers(t, withGo)
+		})
 		t.Run("a slow cluster", func(t *testing.T) {
 			t.Parallel()
 			testSlowCluster(t, plain, direct)
@@ -116,7 +130,7 @@ func TestClients(t *testing.T) {
 		})
 		t.Run("the same purchase", func(t *testing.T) {
 			t.Parallel()
-			testSame(t, plain, append(languages, surface("do", inGo)))
+			testSame(t, plain, withGo)
 		})
 		t.Run("the release before", func(t *testing.T) {
 			t.Parallel()
@@ -165,6 +179,7 @@ func TestClients(t *testing.T) {
 		})
 	})
 	t.Run("resources, and a leader that hangs", func(t *testing.T) { testResources(t, languages) })
+	t.Run("holds and followers", func(t *testing.T) { testHoldsAndFollowers(t, withGo) })
 	t.Run("short deadlines", func(t *testing.T) { testShortDeadlines(t, plain, direct) })
 	t.Run("sign-ups", func(t *testing.T) { testSignUps(t, direct) })
 	for _, l := range direct {

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -22,7 +23,7 @@ import (
 // testSignUps kills the leader while users sign up and leave at a service in each language. No request
 // may fail or get a stale response, and no user may be left over.
 func testSignUps(t *testing.T, languages []language) {
-	nodes := process.StartCluster(t, 3, "--unique", "email")
+	nodes := process.StartCluster(t, 3, "--unique", "lower(trim(email))")
 	onced, err := client.New(client.Config{Nodes: nodes.URLs()})
 	if err != nil {
 		t.Fatal(err)
@@ -64,14 +65,15 @@ func testSignUps(t *testing.T, languages []language) {
 	}
 }
 
-// signUpAndLeave writes at one service, and checks each write at another.
+// signUpAndLeave writes at one service, and checks each write at another, in another spelling.
 func signUpAndLeave(service, other, email string) error {
 	var id string
+	service, other = service+"/"+email, other+"/"+strings.ToUpper(email)+"%20"
 	for i, step := range []struct {
 		method, at string
 		want       int
 	}{{"PUT", service, 200}, {"GET", other, 200}, {"PUT", other, 409}, {"DELETE", service, 200}, {"GET", other, 404}} {
-		r, err := http.NewRequest(step.method, step.at+"/"+email, nil)
+		r, err := http.NewRequest(step.method, step.at, nil)
 		if err != nil {
 			return err
 		}
@@ -101,7 +103,7 @@ func signUpService(onced *client.Client) http.HandlerFunc {
 			}
 			return user.ID, nil
 		}
-		user, err := onced.FindResource(r.Context(), "email", email)
+		user, err := onced.FindResource(r.Context(), "lower(trim(email))", email)
 		if err != nil {
 			return "", err
 		}

@@ -5,9 +5,9 @@ import { DuplicateResource, NotFound, Onced } from "onced";
 const onced = new Onced({ nodes: process.argv.slice(3) });
 
 createServer(async ({ method, url }, response) => {
-  const email = url.slice(1);
+  const email = decodeURIComponent(url.slice(1));
   try {
-    const user = await (method === "PUT" ? onced.createResource({ email }) : onced.findResource("email", email));
+    const user = await (method === "PUT" ? onced.createResource({ email }) : onced.findResource("lower(trim(email))", email));
     if (method === "DELETE") await onced.deleteResource(user.id);
     response.end(user.id);
   } catch (error) {

@@ -2,6 +2,7 @@
 
 import sys
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import unquote
 
 from onced import DuplicateResource, NotFound, Onced, OncedError
 
@@ -10,7 +11,7 @@ onced = Onced(sys.argv[2:])
 
 def serve(method, email):
     try:
-        user = onced.create_resource({"email": email}) if method == "PUT" else onced.find_resource("email", email)
+        user = onced.create_resource({"email": email}) if method == "PUT" else onced.find_resource("lower(trim(email))", email)
         if method == "DELETE":
             onced.delete_resource(user.id)
         return 200, user.id
@@ -24,7 +25,7 @@ def serve(method, email):
 
 class Handler(BaseHTTPRequestHandler):
     def do_GET(self):
-        status, text = serve(self.command, self.path[1:])
+        status, text = serve(self.command, unquote(self.path[1:]))
         self.send_response_only(status)
         self.end_headers()
         self.wfile.write(text.encode())

@@ -14,6 +14,7 @@ import (
 	"net/http/httptest"
 	"net/url"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -31,6 +32,7 @@ type step struct {
 		Fingerprint, OnLapse, Lease, Wait       string
 		Same                                    []any
 		SameWithin, SameThen, AllowSame, Settle string
+		Key, Replaces, ExpiresIn, After         string
 	}
 	Then *outcome
 }
@@ -43,6 +45,9 @@ type outcome struct {
 	Status      int  `json:"status"`
 	// Cancel is not the outcome of any work: the call cancels the key.
 	Cancel bool `json:"cancel"`
+	// Nor is Method, a call on resources such as "getResource".
+	Method string `json:"method"`
+	Args   []any  `json:"args"`
 }
 
 var (
@@ -85,7 +90,7 @@ func main() {
 			return
 		}
 		does, _ := awaited.LoadOrStore(s.ID, make(chan outcome, 1))
-		if s.Then != nil {
+		if s.Then != nil && s.Then.Method == "" {
 			does.(chan outcome) <- *s.Then
 		}
 		if s.Key != nil {
@@ -99,7 +104,7 @@ func main() {
 				if errors.Is(err, client.ErrNothingDone) {
 					code, name = "", "NothingDone"
 				}
-				for _, known := range []string{"OutcomeUnknown outcome-unknown", "InProgress in-progress", "KeyReused key-reused", "ResponseNotKept response-not-kept", "Cancelled cancelled", "Completed completed", "SameRequest same-request", "Unavailable unavailable"} {
+				for _, known := range []string{"OutcomeUnknown outcome-unknown", "InProgress in-progress", "KeyReused key-reused", "ResponseNotKept response-not-kept", "Cancelled cancelled", "Completed completed", "SameRequest same-request", "Unavailable unavailable", "DuplicateResource duplicate-resource", "ResourceGone resource-gone", "NotFound not-found"} {
 					if its, found := strings.CutSuffix(known, " "+code); found {
 						name = its
 					}
@@ -107,6 +112,7 @@ func main() {
 				said := map[string]any{"name": name, "code": code, "message": err.Error()}
 				if e, ok := errors.AsType[*client.Error](err); ok {
 					said["key"], said["operation"], said["state"], said["createdAt"] = e.Key, e.Operation, e.State, e.CreatedAt
+					said["resourceId"], said["field"] = e.ResourceID, e.Field
 				}
 				say(s.ID, "threw", said)
 			}()
@@ -174,7 +180,73 @@ func duration(s string) time.Duration {
 	return d
 }
 
+// ask makes a call on resources.
+func ask(s step) (any, error) {
+	ctx, o := context.Background(), s.Options
+	var args []string
+	for _, arg := range s.Then.Args {
+		args = append(args, fmt.Sprint(arg))
+	}
+	switch s.Then.Method {
+	case "createResource":
+		created, err := keys.CreateResource(ctx, s.Then.Args[0], client.CreateOptions{Key: o.Key, Replaces: o.Replaces, ExpiresIn: duration(o.ExpiresIn)})
+		if err != nil {
+			return nil, err
+		}
+		return plain(&created.Resource, nil)
+	case "getResource":
+		return plain(keys.GetResource(ctx, args[0]))
+	case "findResource":
+		return plain(keys.FindResourceByParts(ctx, args[0], args[1:]...))
+	case "resources":
+		var all []any
+		for resource, err := range keys.ResourcesAfter(ctx, o.After) {
+			one, err := plain(&resource, err)
+			if err != nil {
+				return nil, err
+			}
+			all = append(all, one)
+		}
+		return map[string]any{"resources": all}, nil
+	}
+	return nil, follow(s, args)
+}
+
+// plain returns a resource with the names of the other workers.
+func plain(r *client.Resource, err error) (any, error) {
+	if err != nil {
+		return nil, err
+	}
+	return map[string]any{"id": r.ID, "data": r.Data, "expiresAt": r.ExpiresAt}, nil
+}
+
+// follow reports each resource, until one with an id in last, or until the test stops the call.
+func follow(s step, last []string) error {
+	ctx, stop := context.WithCancel(context.Background())
+	defer stop()
+	go func() {
+		stopped, _ := awaited.Load(s.ID)
+		<-stopped.(chan outcome)
+		stop()
+	}()
+	for resource, err := range keys.FollowResources(ctx, s.Options.After) {
+		value, err := plain(&resource, err)
+		if errors.Is(err, context.Canceled) {
+			break
+		} else if err != nil {
+			return err
+		}
+		if say(s.ID, "got", map[string]any{"value": value}); slices.Contains(last, resource.ID) {
+			break
+		}
+	}
+	return nil
+}
+
 func do(s step) (any, error) {
+	if s.Then != nil && s.Then.Method != "" {
+		return ask(s)
+	}
 	if s.cancels() {
 		_, err := keys.Cancel(context.Background(), *s.Key, client.CancelOptions{})
 		return nil, err

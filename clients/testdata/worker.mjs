@@ -11,11 +11,27 @@ const misfits = { time: new Date(), "not a number": { sum: NaN }, set: [new Set(
 const awaited = new Map();
 
 /** Makes a call on resources. The name of a misfit stands for it. */
-async function ask({ method, args }, options) {
+async function ask(id, { method, args }, options) {
+  if (method === "follow") return follow(id, options, ...args);
+  if (method === "findResource") return onced.findResource(...args);
   if (method !== "resources") return onced[method](...args.map((arg) => misfits[arg] ?? arg), options);
   const resources = [];
-  for await (const resource of onced.resources()) resources.push(resource);
+  for await (const resource of onced.resources(options)) resources.push(resource);
   return { resources };
+}
+
+/** Reports each resource, until the one with the id `last`, or until the test stops the call. */
+async function follow(id, options, last) {
+  const stop = new AbortController();
+  awaited.set(id, () => stop.abort());
+  try {
+    for await (const resource of onced.resources({ ...options, follow: true, signal: stop.signal })) {
+      say({ id, event: "got", value: resource });
+      if (resource.id === last) break;
+    }
+  } catch (error) {
+    if (error !== stop.signal.reason) throw error;
+  }
 }
 
 function begin({ id, key, options: { settle, anotherClient, ...options }, then }) {
@@ -42,7 +58,7 @@ function begin({ id, key, options: { settle, anotherClient, ...options }, then }
       return answer === "done" ? { settled: attempt } : undefined;
     };
   }
-  (then?.method ? ask(then, options) : then?.cancel ? client.cancel(key, options) : client.once(key, work, options)).then(
+  (then?.method ? ask(id, then, options) : then?.cancel ? client.cancel(key, options) : client.once(key, work, options)).then(
     (value) => say({ id, event: "returned", value: value ?? null }),
     ({ message, cause, ...error }) => say({ ...error, id, event: "threw", message, cause: cause?.message }),
   );

@@ -1,6 +1,7 @@
 """Does work through the client as the tests say, by a line of JSON for each step, and reports each step in the same way."""
 
 import asyncio
+import contextlib
 import dataclasses
 import datetime
 import json
@@ -12,6 +13,7 @@ from onced import NothingDone, Onced
 
 config = json.loads(sys.argv[1])
 names = {"caFile": "ca_file", "tokenFile": "token_file", "onLapse": "on_lapse", "sameThen": "same_then", "sameWithin": "same_within", "allowSame": "allow_same"}
+names["expiresIn"] = "expires_in"
 on_loop = config.pop("asyncio", False)
 config = {names.get(name, name): value for name, value in config.items()}
 onced = Onced(**config)
@@ -25,23 +27,58 @@ def say(**event):
         print(json.dumps(event), flush=True)
 
 
-def ask(method, args, options):
+def plain(result):
+    """Return a result with the names and the JSON types of the other workers."""
+    return dataclasses.asdict(result, dict_factory=lambda fields: {name.replace("_at", "At"): as_json(value) for name, value in fields})
+
+
+def as_json(value):
+    return value.isoformat() if isinstance(value, datetime.datetime) else value
+
+
+def follow(id, options, last=None):
+    """Report each resource, until the one with the id `last`, or until the test stops the call."""
+
+    def when_stopped(stop):
+        threading.Thread(target=lambda: (awaited[id].get(), stop()), daemon=True).start()
+
+    async def on_the_loop():
+        loop, task = asyncio.get_running_loop(), asyncio.current_task()
+        when_stopped(lambda: loop.call_soon_threadsafe(task.cancel))
+        with contextlib.suppress(asyncio.CancelledError):
+            async for resource in onced.resources_async(follow=True, **options):
+                say(id=id, event="got", value=plain(resource))
+                if resource.id == last:
+                    break
+
+    if on_loop:
+        return asyncio.run(on_the_loop())
+    stop = threading.Event()
+    when_stopped(stop.set)
+    for resource in onced.resources(follow=True, stop=stop, **options):
+        say(id=id, event="got", value=plain(resource))
+        if resource.id == last:
+            break
+
+
+def ask(id, method, args, options):
     """Make a call on resources. The name of a misfit stands for it."""
 
     async def read_all():
-        return [resource async for resource in onced.resources_async()]
+        return [resource async for resource in onced.resources_async(**options)]
 
+    if method == "follow":
+        return follow(id, options, *args)
     if method == "resources":
-        return {"resources": [dataclasses.asdict(one) for one in (asyncio.run(read_all()) if on_loop else onced.resources())]}
+        return {"resources": [plain(one) for one in (asyncio.run(read_all()) if on_loop else onced.resources(**options))]}
     call = getattr(onced, method.replace("R", "_r") + ("_async" if on_loop else ""))
     result = call(*(misfits.get(str(arg), arg) for arg in args), **options)
     result = asyncio.run(result) if on_loop else result
-    return result and dataclasses.asdict(result)
+    return result and plain(result)
 
 
 def begin(id, key, options=None, then=None):
-    awaited[id] = queue.SimpleQueue()
-    if then is not None:
+    if then is not None and "method" not in then:
         awaited[id].put(then)
 
     finished = threading.Event()  # after the work, a renewal may cross the completion, and be refused
@@ -86,7 +123,7 @@ def begin(id, key, options=None, then=None):
         options["settle"] = on_loop_too(settle)
     try:
         if then and then.get("method"):
-            value = ask(then["method"], then["args"], options)
+            value = ask(id, then["method"], then["args"], options)
         elif then and then.get("cancel"):
             value = client.cancel(key, **options)
         else:
@@ -103,6 +140,7 @@ def begin(id, key, options=None, then=None):
 for line in sys.stdin:
     step = json.loads(line)
     if "key" in step:
+        awaited[step["id"]] = queue.SimpleQueue()
         threading.Thread(target=begin, kwargs=step, daemon=True).start()
     else:
         awaited[step["id"]].put(step["then"])
