@@ -1,10 +1,14 @@
 package main
 
 import (
+	"encoding/json"
 	"os"
+	"slices"
 	"strings"
 	"testing"
+	"time"
 
+	"github.com/onced/onced/client"
 	"github.com/onced/onced/internal/tests/loopback"
 )
 
@@ -35,6 +39,27 @@ func TestAnExportGoesBackIntoItsNamespaces(t *testing.T) {
 	to.succeeds(export, "2 already imported")
 	to.succeeds("find email ann", "")
 	to.succeeds("find email bob --namespace a&b", "")
+}
+
+func TestAnExportKeepsTheEndsOfItsResources(t *testing.T) {
+	from, to := newResourceRig(t), newResourceRig(t)
+	from.fails("import - --key-prefix a: --expires-in 0s", "--expires-in")
+	from.succeeds("import - --key-prefix a: --expires-in 2d", "1 created")
+	from.succeeds("create lasting --data 1", "")
+	export := to.importOf(from.succeeds("list --all-namespaces", ""))
+	to.fails(export, "--format export")
+	to.succeeds(export+" --format export", "2 created")
+	var hours []time.Duration
+	for line := range strings.Lines(to.succeeds("list", "")) {
+		var resource client.Resource
+		if err := json.Unmarshal([]byte(line), &resource); err != nil {
+			t.Fatal(err)
+		}
+		hours = append(hours, max(0, time.Until(resource.ExpiresAt)).Round(time.Hour)/time.Hour)
+	}
+	if slices.Sort(hours); !slices.Equal(hours, []time.Duration{0, 48}) {
+		t.Errorf("the resources end in %d hours, want one without an end, and 48", hours)
+	}
 }
 
 func TestManyRecordsInOneResourceGetANote(t *testing.T) {

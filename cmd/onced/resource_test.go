@@ -2,6 +2,7 @@ package main
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/http/httptest"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/cluster"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/inprocess"
 )
 
@@ -111,7 +113,39 @@ func TestADeleteCanErase(t *testing.T) {
 
 	id = create("deleted")
 	r.succeeds("delete "+id+" --namespace shop", "")
-	r.fails("delete --erase "+id+" --namespace shop", "onced key erase")
+	for range 2 {
+		r.succeeds("delete --erase "+id+" --namespace shop", "")
+	}
+	r.fails("create deleted --data @- --namespace shop", "response-not-kept")
+}
+
+func TestAHoldShowsItsEndAndIsReplaced(t *testing.T) {
+	r := newResourceRig(t)
+	for flag, want := range map[string]string{"--expires-in 10ms": "expires_in", "--expires-in=": "is empty", "--replaces=": "is empty", "--replaces hold": "replaces"} {
+		r.fails("create k --data 1 "+flag, want)
+	}
+	r.succeeds("list", "no resources")
+
+	created := r.succeeds("create hold --data @- --expires-in 1d", "")
+	var hold struct {
+		ID  string
+		End time.Time `json:"expires_at"`
+	}
+	if err := json.Unmarshal([]byte(created), &hold); err != nil || time.Until(hold.End).Round(time.Hour) != 24*time.Hour {
+		t.Fatalf("it prints %s: %v", created, err)
+	}
+	for line, note := range map[string]string{"create hold --data @- --expires-in 1h": "No new resource", "get " + hold.ID: "", "find email ann+shop@example.com": ""} {
+		if got := r.succeeds(line, note); got != created {
+			t.Errorf("%s prints %s, want %s", line, got, created)
+		}
+	}
+	if order := r.succeeds("create order --data @- --replaces "+hold.ID, ""); strings.Contains(order, "expires_at") {
+		t.Errorf("the order is %s", order)
+	}
+	if _, _, err := r.run("create rival --data 1 --replaces " + hold.ID); !errors.Is(err, protocol.ResourceGone) || strings.Contains(err.Error(), "its ID is") {
+		t.Errorf("a second replace gets %v", err)
+	}
+	r.succeeds("delete --erase "+hold.ID, "")
 }
 
 func TestAnImportDoesNotAdviseStoringErasedDataAgain(t *testing.T) {

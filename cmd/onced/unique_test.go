@@ -57,6 +57,20 @@ func TestAUniqueFieldIsManagedByCommands(t *testing.T) {
 	r.says("unique add user[email] --force", "is complete", "onced unique remove 'user[email]'", "")
 }
 
+func TestAnExpressionIsAddedAndSearched(t *testing.T) {
+	r := newResourceRig(t)
+	id := r.creates("a", `{"event":"Gala, late","seat":"A7"}`)
+	r.says("unique add lower(event)+seat", "covers 1 resource.", "", "")
+	if found, _, err := operate(t, nil, "resource", "find", "lower(event)+seat", "GALA, late", "A7", "--addr", r.addr); err != nil || !strings.Contains(found, id) {
+		t.Errorf("it finds %s: %v", found, err)
+	}
+	r.fails("find lower(event)+seat gala A8", `"gala" "A8"`)
+	r.fails("find lower(event)+seat gala", "bad-request")
+	r.says("unique duplicates lower(event)+seat", "", "no duplicates", "")
+	r.says("unique remove lower(event)+seat", "no longer unique", "", "")
+	r.says("unique add event,seat", "", "", "event+seat")
+}
+
 func TestAddingAFieldThatNoResourceHasWarns(t *testing.T) {
 	r := newResourceRig(t)
 	r.says("unique add phone", "covers 0 resources", "", "") // an empty store says nothing about the path

@@ -92,7 +92,7 @@ func (c *settleCheckCmd) config(s *console.Session) (*settlecheck.Config, error)
 	cfg.Operation = cmp.Or(c.Operation, rand.Text())
 	cfg.OutcomeHeader.Set(protocol.MethodHeader, c.Method)
 	cfg.OutcomeHeader.Set(protocol.PathHeader, cfg.RequestURL.EscapedPath())
-	cfg.Client = directClient(nil)
+	cfg.Client = directClient(nil, 0)
 	cfg.Client.Timeout = c.Timeout
 	return cfg, nil
 }

@@ -21,14 +21,14 @@ import (
 
 // UniqueCmd is `onced unique`. `onced status` lists the fields.
 type UniqueCmd struct {
-	Add        uniqueAddCmd        `cmd:"" help:"Make a field unique, and wait until its index covers the stored resources. Requests continue meanwhile."`
+	Add        uniqueAddCmd        `cmd:"" help:"Make a field, or a combination of fields, unique, and wait until its index covers the stored resources. Requests continue meanwhile."`
 	Remove     uniqueRemoveCmd     `cmd:"" help:"Stop enforcing a unique field, and delete its index. No resource is deleted."`
 	Duplicates uniqueDuplicatesCmd `cmd:"" help:"List the resources that already shared a value when the field became unique, one JSON object on each line."`
 }
 
 type oneField struct {
 	target
-	Field string `arg:"" nonempty:"" help:"Path of the field inside a resource's data, such as email, tickets.seat or emails.*."`
+	Field string `arg:"" nonempty:"" help:"Path of the field inside a resource's data, such as email, tickets.seat or emails.*. A path can be wrapped in lower() and trim(), and + combines up to 8 parts: 'lower(trim(email))', event+seat."`
 }
 
 func (c *oneField) path() string { return "/v1/unique/" + url.PathEscape(c.Field) }
@@ -94,7 +94,7 @@ func fieldProgress(f status.UniqueField, s status.Cluster) string {
 
 type uniqueAddCmd struct {
 	oneField
-	Force  bool `help:"Accept a name that looks like a path in another notation, such as user[email]."`
+	Force  bool `help:"Take the name as a literal path, even if it looks like an expression or a path in another notation, such as a+b or user[email]."`
 	NoWait bool `help:"Return as soon as the build has begun."`
 }
 

@@ -5,6 +5,8 @@ import (
 	"encoding/json/jsontext"
 	"errors"
 	"fmt"
+
+	"github.com/onced/onced/internal/protocol"
 )
 
 // This file refuses an input that needs a flag, at its first object. Only the user knows what the records are, and whether
@@ -25,12 +27,14 @@ func (i Import) missingFlag(text []byte, isLast func() bool) error {
 	case i.Format != Unstated:
 	case found.format == Export:
 		doubt = "has the fields " + found.fields + ", like an export. To store only its data, under a new id, pass --format export"
-		repeat = "--format export"
+		if fields[protocol.ResourceExpires] == nil { // an import without --format stored such an object whole
+			repeat = "--format export"
+		}
 	case fields["idempotencyKey"] != nil && fields["data"] != nil:
 		doubt = "has the fields idempotencyKey and data, like a request body. To store its data under that key, pass --format bodies"
 		if found != body {
-			doubt += ", and remove all other fields but fingerprint and ttl"
-		} else if optionalFields(fields) == 0 {
+			doubt += ", and remove all other fields but fingerprint, ttl, replaces and expires_in"
+		} else if count(fields, bodyOptions...) == 0 {
 			repeat = "--format bodies"
 		}
 	case mayWrapRecords(text, isLast):

@@ -33,14 +33,6 @@ type rig struct {
 	said        string    // its messages and its error
 }
 
-var idCount atomic.Int64
-
-// newID returns a UUIDv7. Those of package uuid never go back in time, as the clock does for each test.
-func newID() string {
-	ms := time.Now().UnixMilli()
-	return fmt.Sprintf("%08x-%04x-7000-8000-%012x", ms>>16, ms&0xffff, idCount.Add(1))
-}
-
 func withRig(t *testing.T, test func(*testing.T, *rig), change ...func(*cluster.Config)) {
 	virtual.Test(t, func(t *testing.T) {
 		configs := inprocess.Configs(t, 1)
@@ -48,7 +40,7 @@ func withRig(t *testing.T, test func(*testing.T, *rig), change ...func(*cluster.
 		for _, f := range change {
 			f(&configs[0])
 		}
-		node := api.New(api.Config{Cluster: inprocess.Start(t, configs)[0], TTL: ttl, MaxBody: 1 << 10, NewID: newID})
+		node := api.New(api.Config{Cluster: inprocess.Start(t, configs)[0], TTL: ttl, MaxBody: 1 << 10})
 		r := &rig{t: t}
 		r.server = virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 			if req.Header.Get(link.OfferHeader) != "" {
@@ -136,6 +128,43 @@ func TestARefusedRecordStopsNoOther(t *testing.T) {
 		if !strings.Contains(r.said, "line 3: failed: key-reused") || !strings.Contains(r.said, "--max-body") {
 			t.Error(r.said)
 		}
+	})
+}
+
+func TestAnExportedResourceGetsTheTimeThatItHasLeft(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		began := time.Now()
+		ending := func(id string, in time.Duration) string {
+			return fmt.Sprintf(`{"id":%q,"data":1,"expires_at":%q}`, id, began.Add(in).Format(time.RFC3339Nano))
+		}
+		export := []string{ending("past", -time.Second), ending("soon", 5*time.Second), ending("late", time.Hour), `{"id":"lasting","data":1}`}
+		r.Format, r.ExpiresIn = Export, 2*time.Hour
+		r.run(true, "3 created, 0 already imported, 0 duplicate, 0 failed, 1 expired", lines(export...))
+		first := r.outcomes
+		time.Sleep(6 * time.Second)
+		r.run(true, "0 created, 2 already imported, 0 duplicate, 0 failed, 2 expired", lines(export...))
+		for i, want := range map[int]time.Duration{2: time.Hour, 3: 2 * time.Hour} {
+			stored, err := r.Cluster.own.small.GetResource(t.Context(), r.outcomes[i].ID)
+			if err != nil || stored.ID != first[i].ID || stored.ExpiresAt.Sub(began).Round(time.Second) != want {
+				t.Errorf("record %d is %+v, %v, want an end in %v", i, stored, err, want)
+			}
+		}
+		r.run(false, `expires_at is "soon"`, lines(`{"id":"a","data":1,"expires_at":"soon"}`))
+	})
+}
+
+func TestABodyCanExpireAndReplace(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		r.Format = Bodies
+		holds := []string{`{"idempotencyKey":"a","data":{"email":"ann"},"expires_in":"1h"}`, `{"idempotencyKey":"b","data":1,"expires_in":"2s","replaces":null}`}
+		r.run(true, "2 created", lines(holds...))
+		replacing := `{"idempotencyKey":%q,"data":{"email":"ann"},"replaces":"` + r.outcomes[0].ID + `"}`
+		r.run(true, "1 created", lines(fmt.Sprintf(replacing, "order")))
+		r.run(false, "line 1: failed: resource-gone", lines(fmt.Sprintf(replacing, "rival")))
+		time.Sleep(3 * time.Second)
+		r.run(false, "1 failed, 1 expired", lines(holds...))
+		r.run(false, "use a duration from 1s to 3650d", lines(`{"idempotencyKey":"c","data":1,"expires_in":60}`))
+		r.run(false, `replaces is ""`, lines(`{"idempotencyKey":"c","data":1,"replaces":""}`))
 	})
 }
 
