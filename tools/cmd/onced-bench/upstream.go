@@ -16,8 +16,6 @@ import (
 	"sync/atomic"
 	"syscall"
 	"time"
-
-	"github.com/onced/onced/internal/protocol"
 )
 
 const (
@@ -91,7 +89,7 @@ func (c *charges) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		w.WriteHeader(http.StatusBadRequest)
 		return
 	}
-	response := protocol.EncodeResource(fmt.Sprintf("%036d", c.made.Add(1)), data)
+	response := fmt.Appendf(nil, `{"id":"%036d","data":%s}`, c.made.Add(1), data)
 	if size, err := strconv.Atoi(r.Header.Get(sizeHeader)); err == nil && size <= maxCharge {
 		response = append(response[:len(response)-len("}")], receiptField...)
 		response = append(appendRandomText(slices.Grow(response, max(0, size)), size-len(response)-len(`"}`)), `"}`...)
