@@ -779,7 +779,7 @@ func testExamples(t *testing.T, c *cluster, languages []language) {
 		if err := place(l.dir, "renamed.mjs", l.dir); err != nil {
 			t.Fatal(err)
 		}
-		if out, err := execute(l.dir, nil, "node", "renamed.mjs"); err != nil || out != strings.Repeat("true\n", 12) {
+		if out, err := execute(l.dir, nil, "node", "renamed.mjs"); err != nil || out != strings.Repeat("true\n", 13) {
 			t.Errorf("once bundled, errors have other names: %s, %v", out, err)
 		}
 		examples, err := filepath.Glob(l.dir + "/example-*")

@@ -89,7 +89,7 @@ await onced.once(own, async () => {
 ended.resolve();
 assert.deepEqual([await concurrent, await later], ["outer", "outer"]);
 
-for (const filter of [{ email: "a@example.com" }, { after: "a" }, "a@example.com", () => true]) await assert.rejects(onced.resources(filter).next(), { code: "bad-request" });
+for (const filter of [{ email: "a@example.com" }, { signal: new AbortController() }, "a@example.com", () => true]) await assert.rejects(onced.resources(filter).next(), { code: "bad-request" });
 await assert.rejects(onced.resources({ limit: 2 }).next(), { code: "bad-request", message: /listResources/ });
 for (const none of [undefined, null, {}, { limit: undefined }]) await onced.resources(none).next();
 
