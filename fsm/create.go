@@ -52,6 +52,7 @@ func (t *transaction) createFresh(s slot, c *Command) (*Outcome, error) {
 	o := &Outcome{Code: Code_CREATED, Record: s.rec}
 	if lastCopy := min(cmp.Or(c.NotAfter, t.meta.Time+doneTTL), maxTime); s.rec.Expired(lastCopy) {
 		err = t.remember(c, o, lastCopy+1)
+		t.meta.Ends++
 	}
 	return o, cmp.Or(err, t.save(s))
 }

@@ -2942,7 +2942,7 @@ type Meta struct {
 	// From level 10 on: the position of the last id, and the position at which the level was reached (id.go).
 	IdPosition      uint64 `protobuf:"varint,20,opt,name=id_position,json=idPosition,proto3" json:"id_position,omitempty"`
 	FirstIdPosition uint64 `protobuf:"varint,21,opt,name=first_id_position,json=firstIdPosition,proto3" json:"first_id_position,omitempty"`
-	// From level 10 on: how many entries the due index has ever had for resources.
+	// From level 10 on: how many entries the due index has ever had for resources and remembered creates.
 	Ends          uint64 `protobuf:"varint,22,opt,name=ends,proto3" json:"ends,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
