@@ -99,7 +99,7 @@ func TestAFollowerGetsNothingOnceItsTokenIsRevoked(t *testing.T) {
 func TestAFollowerThatWouldMissResourcesIsRefused(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		nodes, apis := serveCluster(t, 1)
-		for _, after := range []string{"null", "ff", "f1c0b526-3a57-4c0e-9b1d-3f5a8e20c4d7", fsm.IDAt("default", nodes[0].Now()+60_000, [6]byte{})} {
+		for _, after := range []string{"null", "ff", "f1c0b526-3a57-4c0e-9b1d-3f5a8e20c4d7", fsm.IDAt(nodes[0].Now()+60_000, [6]byte{})} {
 			(<-apis[0].follow("after=" + after)).wantsDetail(400, "bad-request", "after: got "+after)
 		}
 		(<-apis[0].follow("all_namespaces=true")).wantsDetail(400, "bad-request", "one namespace")

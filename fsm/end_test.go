@@ -55,14 +55,14 @@ func TestIDsAscendWithinOneMillisecond(t *testing.T) {
 		}
 		last = id
 	}
-	if later := IDAt("ns", r.now+60_000, [6]byte{}); r.Meta().HasPassed(later) {
+	if later := IDAt(r.now+60_000, [6]byte{}); r.Meta().HasPassed(later) {
 		t.Errorf("%s counts as passed", later)
 	}
 }
 
 func TestIDsAreAboveAnOlderOneFromTheFuture(t *testing.T) {
-	r, future := newRigAt(t, UniqueLevel), IDAt("", start+3_600_000, [6]byte{255})
-	r.apply(create("A", future), create("B", IDAt("", start, [6]byte{}), namespace("zz")))
+	r, future := newRigAt(t, UniqueLevel), IDAt(start+3_600_000, [6]byte{255})
+	r.apply(create("A", future), create("B", IDAt(start, [6]byte{}), namespace("zz")))
 	latest, err := r.LatestIDTime()
 	r.do(&Command{Kind: Kind_FEATURE_LEVEL, Level: FollowLevel, LatestIdTime: latest})
 	lost := r.idOf(stores("new"))
@@ -134,7 +134,7 @@ func TestAnEraseWithoutARowNeedsAnIDOfItsNamespace(t *testing.T) {
 	r.expect(deleteResource(id, erasing), Code_OK)
 	r.expect(deleteResource(id, erasing, namespace("other")), Code_NOT_FOUND)
 	r.expect(deleteResource(id[:35]+"f", erasing), Code_NOT_FOUND)
-	r.expect(deleteResource(IDAt("ns", start, [6]byte{}), erasing), Code_NOT_FOUND) // from before the level
+	r.expect(deleteResource(formatID("ns", uint64(start)<<countBits, [6]byte{}), erasing), Code_NOT_FOUND) // from before the level
 	if resource, err := r.Resource("ns", r.idOf(stores("b", lasting(1000), notAfter(30_000)))+"\x00"); resource != nil || err != nil {
 		t.Errorf("the key of an End is read as %v, %v", resource, err)
 	}

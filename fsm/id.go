@@ -34,8 +34,8 @@ func (t *transaction) newID(c *Command) string {
 }
 
 // IDAt returns an id for a create below FollowLevel. now is cluster time, so that all ids of that level come before the others.
-func IDAt(namespace string, now int64, random [6]byte) string {
-	return formatID(namespace, uint64(now)<<countBits, random)
+func IDAt(now int64, random [6]byte) string {
+	return formatID("" /* so it passes no check */, uint64(now)<<countBits, random)
 }
 
 func formatID(namespace string, position uint64, random [6]byte) string {
@@ -91,7 +91,7 @@ func (m *Machine) LatestIDTime() (int64, error) {
 	latest := m.Meta().Time
 	namespaces, err := m.namesUnder([]byte{tableResource})
 	for _, namespace := range namespaces {
-		from, to := nameRange(tableResource, namespace, "", IDAt("", latest, [6]byte{}))
+		from, to := nameRange(tableResource, namespace, "", IDAt(latest, [6]byte{}))
 		for p, err := range yielding(m.store.Scan(from, to)) {
 			if err != nil {
 				return 0, fmt.Errorf("find latest id: %w", err)

@@ -92,7 +92,7 @@ func (s *market) create(t *rapid.T) {
 		c.Uniques = append(c.Uniques, valueOf("g", g))
 	}
 	if s.Meta().FeatureLevel < FollowLevel {
-		c.ResourceId = IDAt("ns", s.now+rapid.SampledFrom([]int64{0, 0, 90_000}).Draw(t, "skew"), [6]byte(c.RequestId))
+		c.ResourceId = IDAt(s.now+rapid.SampledFrom([]int64{0, 0, 90_000}).Draw(t, "skew"), [6]byte(c.RequestId))
 		c.Response, c.Ttl = NewCreatedResponse(c.ResourceId, c.Fingerprint), 3000 // TestCreate has the copies that outlast such a record
 	} else {
 		c.Resource, c.ExpiresIn = NewResource(c.Fingerprint), rapid.SampledFrom([]int64{0, 1000, 4000}).Draw(t, "expires in")
