@@ -175,7 +175,7 @@ func (c *client) keepBooking() {
 				booked = append(booked, created)
 			}
 		}
-		c.pause(5*time.Millisecond, 160*time.Millisecond)
+		c.pause(5*time.Millisecond, 200*time.Millisecond)
 	}
 }
 

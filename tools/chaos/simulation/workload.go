@@ -245,7 +245,7 @@ func (c *client) step() {
 	default:
 		c.read(n)
 	}
-	c.pause(5*time.Millisecond, 80*time.Millisecond)
+	c.pause(5*time.Millisecond, 110*time.Millisecond)
 }
 
 // create creates a resource with one of two payloads, in up to three tries. Its email address must
