@@ -56,6 +56,13 @@ func TestAnOperatorDeletesATenantsResourceByItsNamespace(t *testing.T) {
 	s.send("DELETE", path+"?namespace=shop", "").wants(204)
 }
 
+func TestADeleteWithABodyIsNoErase(t *testing.T) {
+	s := newService(t)
+	path := "/resources/" + s.store("", "1")
+	s.send("DELETE", path, `{"erase":true}`).wantsDetail(400, "bad-request", "?erase=true")
+	s.send("GET", path, "").wants(200)
+}
+
 func TestWithoutRoomOnlyDeletesThatCopyNothingWork(t *testing.T) {
 	n := newNodeAt(t, fsm.UniqueLevel)
 	s := newService(t, func(c *Config) { c.Cluster = n })

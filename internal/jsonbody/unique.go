@@ -122,7 +122,7 @@ func WhyBadUniqueField(name string) string {
 	for _, p := range e {
 		switch {
 		case strings.ContainsAny(p.Path, "()&") || strings.Contains(p.Path, "||") || strings.Contains(p.Path, "::"):
-			return "there is no such function or operator: " + forms
+			return "it has an unknown function or operator, or a misplaced parenthesis: " + forms
 		case strings.Contains(p.Path, ",") || severalNames.MatchString(p.Path) || strings.Count(p.Path, "[") != strings.Count(p.Path, "]"): // half of a list that was split at a comma
 			return fmt.Sprintf("it is read as a single name: for a unique combination write %s, or else add each field on its own, or for --unique write email,phone",
 				strings.Join(strings.FieldsFunc(name, func(r rune) bool { return strings.ContainsRune(",;| []", r) }), "+"))
