@@ -135,6 +135,8 @@ func TestABadReplaceOrExpiryStoresNothing(t *testing.T) {
 func TestAnExpressionIsEnforcedAndSearched(t *testing.T) {
 	s := newService(t, withUnique("lower(trim(email))", "event+seat", "t.a+t.b"))
 	s.send("POST", "/v1/unique", `{"field":"x+y","force":true}`).wants(202)
+	s.send("POST", "/v1/unique", `{"field":"x+y"}`).wantsDetail(409, "conflict", "literal path")
+	s.send("POST", "/v1/unique", `{"field":"event+seat","force":true}`).wantsDetail(409, "conflict", "as an expression")
 	ann, seat, literal := s.store("", `{"email":"Ann@x "}`), s.store("", `{"event":"gala","seat":7}`), s.store("", `{"x+y":1,"x":1,"y":1}`)
 	for _, free := range []string{`{"event":"gala"}`, `{"event":"gala","seat":null}`, `{"event":"gal","seat":"a7"}`, `{"event":"gala","seat":"7 "}`, `{"x":1,"y":1}`} {
 		s.store("", free)

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/internal/protocol"
 )
@@ -58,6 +59,7 @@ func (s *server) awaitResource(ctx context.Context, x *exchange, after string) (
 		if _, found, err = s.cluster.Resources(x.namespace, after, 0); found || err != nil {
 			return found, err
 		}
+		respond.NoteHeld(x.ResponseWriter) // the node is healthy
 		return false, protocol.Overloaded.With(fmt.Sprintf("%d lists are waiting at this node, which is its --max-waiters: try another node, or again later", s.cfg.MaxWaiters))
 	}
 	s.inFlight.Add(-1)

@@ -11,6 +11,7 @@ import (
 	"github.com/onced/onced/cluster"
 	"github.com/onced/onced/cluster/status"
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/jsonbody"
 	"github.com/onced/onced/internal/protocol"
 )
 
@@ -25,6 +26,9 @@ func (s *server) addUnique(x *exchange) error {
 	}
 	x.target = field
 	if err := s.checkNewField(field, force); err != nil {
+		return err
+	}
+	if err := s.checkMeaning(x, field, force); err != nil {
 		return err
 	}
 	o, err := s.cluster.Propose(x.context(), cluster.AddCommand(field, force))
@@ -53,6 +57,27 @@ func (s *server) checkNewField(name string, force bool) error {
 		return wrong("field", fmt.Sprintf("got %.70q: %s", name, why))
 	}
 	return err
+}
+
+// checkMeaning refuses a name such as a+b if the field would not mean what was asked for: an expression, or with force
+// a path. Below FollowLevel that is not settled, since the upgrade decides it by the stored data.
+func (s *server) checkMeaning(x *exchange, name string, force bool) error {
+	if !jsonbody.IsExpression(name) {
+		return nil
+	}
+	if s.cluster.Meta().FeatureLevel < fsm.FollowLevel {
+		if err := s.cluster.AwaitLevel(x.context(), fsm.FollowLevel); err != nil {
+			return err
+		}
+	}
+	switch f := s.cluster.Meta().UniqueField(name); {
+	case !f.Enforced():
+	case force && f.Expression:
+		return protocol.Conflict.With(fmt.Sprintf("the cluster has %q as an expression: leave out force, or first remove the field", name))
+	case !force && !f.Expression:
+		return protocol.Conflict.With(fmt.Sprintf("the cluster has %q as a literal path, and not as an expression: first remove the field, or to keep it, use force", name))
+	}
+	return nil
 }
 
 // removeUnique serves DELETE /v1/unique/{field}. The field is no longer enforced, and its entries go in the background.

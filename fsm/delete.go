@@ -4,7 +4,7 @@ package fsm
 // ended before, so a copy of c needs no care.
 //
 // With Command.Erase the row goes at once, and retries of the create get 410. An erase is OK only if the data is
-// certainly gone. Without a row, that takes an id that this cluster has issued in this namespace (id.go).
+// certainly gone. Without a row, that takes an End (removeRow), or an id that this cluster has issued in this namespace (id.go).
 func (t *transaction) deleteResource(c *Command) (*Outcome, error) {
 	r, err := readRow(t.batch, c.Namespace, c.ResourceId)
 	indexed := r.resource != nil && !r.end.retired()
@@ -19,10 +19,11 @@ func (t *transaction) deleteResource(c *Command) (*Outcome, error) {
 		return done(), t.endRow(r, c.Uniques)
 	case !c.Erase:
 		return done(), nil
-	case r.resource == nil && r.end == nil && !t.meta.hasIssued(c.Namespace, c.ResourceId):
-		return &Outcome{Code: Code_NOT_FOUND}, nil
 	case r.resource == nil:
 		t.batch.Erase(r.key, t.meta.AppliedIndex) // the store's files may still have the row
+		if r.end == nil && !t.meta.hasIssued(c.Namespace, c.ResourceId) {
+			return &Outcome{Code: Code_NOT_FOUND}, nil
+		}
 		return done(), nil
 	}
 	if err := t.detachRecord(r, true /* erase */); err != nil {
@@ -32,13 +33,9 @@ func (t *transaction) deleteResource(c *Command) (*Outcome, error) {
 }
 
 // eraseRow removes a row, and has it purged from the store's files. No record may refer to it afterwards.
-// An id from below FollowLevel keeps an End for good, by which a later erase knows that there is no copy.
 func (t *transaction) eraseRow(r row, built []*Unique) error {
 	t.removeRow(r)
 	t.batch.Erase(r.key, t.meta.AppliedIndex)
-	if !r.resource.DataOnly {
-		t.put(endKey(r.key), &End{At: t.meta.Time})
-	}
 	if r.end.retired() {
 		return nil
 	}

@@ -71,9 +71,14 @@ func (t *transaction) retire(r row, built []*Unique) error {
 	return nil
 }
 
+// removeRow removes a resource. An id from below FollowLevel keeps an End for good, by which an erase knows that no
+// record has a copy (release019.go).
 func (t *transaction) removeRow(r row) {
 	t.batch.Delete(r.key)
 	t.removeEnd(r)
+	if !r.resource.DataOnly && t.meta.FeatureLevel >= FollowLevel {
+		t.put(endKey(r.key), &End{At: t.meta.Time})
+	}
 }
 
 func (t *transaction) removeEnd(r row) {

@@ -74,18 +74,20 @@ func TestIDsAreAboveAnOlderOneFromTheFuture(t *testing.T) {
 
 func TestIDsOfARestoredClusterAreAboveTheLostOnes(t *testing.T) {
 	for _, ahead := range []int64{0, 3_600_000} {
-		original, restored := newRig(t), newRig(t)
-		for _, r := range []*rig{original, restored} {
+		lost := ""
+		for restores := range int64(3) { // each of the same backup
+			r := newRig(t)
 			r.do(&Command{Kind: Kind_FEATURE_LEVEL, Level: FollowLevel, LatestIdTime: start + ahead})
-		}
-		original.do(stores("x"))
-		lost := original.at(500).idOf(stores("z"))
-		if err := restored.Reseat(); err != nil {
-			t.Fatal(err)
-		}
-		restored.at(500).do(bindCommand())
-		if passed, id := restored.Meta().HasPassed(lost), restored.idOf(stores("a")); !passed || id <= lost {
-			t.Errorf("%d ms ahead: %s follows %s, which is a cursor: %t", ahead, id, lost, passed)
+			if r.at(500 * restores); restores > 0 {
+				if err := r.Reseat(); err != nil {
+					t.Fatal(err)
+				}
+				r.do(bindCommand())
+			}
+			if passed, id := r.Meta().HasPassed(lost), r.idOf(stores("a")); lost != "" && !passed || id <= lost {
+				t.Errorf("%d ms ahead: %s follows %s, which is a cursor: %t", ahead, id, lost, passed)
+			}
+			lost = r.idOf(stores("z"))
 		}
 	}
 }

@@ -104,8 +104,9 @@ func (m *Machine) LatestIDTime() (int64, error) {
 	return latest, err
 }
 
-// idSkip is more than the creates since any backup: a million a second for 19 hours. As a time, it is 4.7 hours.
-const idSkip = 1 << 36
+// idsPerMillisecond is more than a cluster creates. A skip of so many for each millisecond since 1970 passes the ids of the
+// original cluster, and those of any cluster that was restored from the same backup before. It is about a year.
+const idsPerMillisecond = 64
 
 // skipIDs raises the position of a restored cluster above the ids that were lost with the original one, which
 // followers may have as their cursors. A second suffices for that, unless the position is further ahead of the clock.
@@ -113,7 +114,7 @@ func (t *transaction) skipIDs() {
 	switch soon := uint64(t.meta.Time+1000) << countBits; {
 	case t.meta.Fence == 0, t.meta.FeatureLevel < FollowLevel: // 0: a new cluster
 	case t.meta.IdPosition > soon:
-		t.meta.IdPosition += idSkip
+		t.meta.IdPosition += uint64(t.meta.Time) * idsPerMillisecond
 	default:
 		t.meta.IdPosition = soon
 	}

@@ -30,6 +30,7 @@ type item struct {
 	indexed  map[string]bool   // the fields whose index has it
 	ends     int64
 	erased   bool
+	copied   bool // it was deleted below FollowLevel
 	ordered  bool // the machine chose its id
 }
 
@@ -170,13 +171,12 @@ func (s *market) resend(t *rapid.T) {
 
 func (s *market) delete(t *rapid.T) {
 	id, erase := s.drawID(t), s.Meta().FeatureLevel >= FollowLevel && rapid.Bool().Draw(t, "erase")
-	stored, _ := s.StoredResource("ns", id)
 	o := s.commit(&Command{Kind: Kind_DELETE_RESOURCE, Namespace: "ns", ResourceId: id, Erase: erase, Uniques: s.built(id), UniqueVersion: s.Meta().UniqueVersion})
 	x, want := s.find(id), Code_OK
-	if erase && (x == nil || !x.ordered && !x.erased && stored == nil) {
+	if erase && (x == nil || x.copied) {
 		want = Code_NOT_FOUND
 	} else if x != nil {
-		x.ends, x.erased = min(x.ends, s.now), x.erased || erase
+		x.ends, x.erased, x.copied = min(x.ends, s.now), x.erased || erase, x.copied || s.Meta().FeatureLevel < FollowLevel
 	}
 	if o.Code != want {
 		t.Fatalf("the delete gets %v, want %v", o, want)
@@ -323,7 +323,7 @@ func TestResourcesAgreeWithTheModel(t *testing.T) {
 			rt.Fatalf("a replica that applies the log in one batch differs: %v", err)
 		}
 
-		// Once all has ended, nothing is left but what tells that an older id was erased.
+		// Once all has ended, nothing is left but the ends of older ids.
 		for g := s.Meta().UniqueField("g"); g != nil && !g.Enforced(); g = s.Meta().UniqueField("g") {
 			c, _ := s.NextUniqueStep("g", StepReader{Size: 100})
 			s.do(c)
@@ -333,7 +333,7 @@ func TestResourcesAgreeWithTheModel(t *testing.T) {
 			if x.ends == never {
 				s.do(&Command{Kind: Kind_DELETE_RESOURCE, Namespace: "ns", ResourceId: x.id, Uniques: s.built(x.id), UniqueVersion: s.Meta().UniqueVersion})
 			}
-			if x.erased && !x.ordered {
+			if !x.copied && !x.ordered {
 				want += "o"
 			}
 		}

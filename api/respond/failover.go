@@ -39,8 +39,8 @@ func NoteUnsent(w http.ResponseWriter) {
 	}
 }
 
-// NoteHeld says that the 503 which w is about to get ends the wait for a unique field. The node is healthy, so a
-// load balancer must not avoid it.
+// NoteHeld says that the 503 which w is about to get ends the wait for a unique field, or refuses a list that
+// would wait. The node is healthy, so a load balancer must not avoid it.
 func NoteHeld(w http.ResponseWriter) {
 	if fw, ok := w.(*failoverWriter); ok {
 		fw.held = true

@@ -8,7 +8,6 @@ import (
 	"testing"
 	"time"
 
-	"github.com/onced/onced/client"
 	"github.com/onced/onced/internal/tests/loopback"
 )
 
@@ -51,7 +50,10 @@ func TestAnExportKeepsTheEndsOfItsResources(t *testing.T) {
 	to.succeeds(export+" --format export", "2 created")
 	var hours []time.Duration
 	for line := range strings.Lines(to.succeeds("list", "")) {
-		var resource client.Resource
+		var resource struct {
+			Data      json.RawMessage
+			ExpiresAt time.Time `json:"expires_at"`
+		}
 		if err := json.Unmarshal([]byte(line), &resource); err != nil {
 			t.Fatal(err)
 		}

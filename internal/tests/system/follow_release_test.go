@@ -46,6 +46,7 @@ func TestResourcesOf019GainTheNewFeaturesWithTheLastNode(t *testing.T) {
 			wants(http.StatusConflict, create(0, "hold", `"data":1,"expires_in":"1h"`))
 			wants(http.StatusConflict, c.call(0, "GET", "/resources", "", "Prefer", "wait=1"))
 			wants(http.StatusConflict, c.call(0, "POST", "/v1/unique", `{"field":"event+seat"}`))
+			wants(http.StatusConflict, c.call(0, "POST", "/v1/unique", `{"field":"c+d","force":true}`))
 		}
 		c.client.CloseIdleConnections()
 		under := c.load(2, c.others(i)...)
