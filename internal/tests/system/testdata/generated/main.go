@@ -48,7 +48,7 @@ func useResources(ctx context.Context, nodes []*ClientWithResponses, phase strin
 		check(page.JSON200 != nil && len(page.JSON200.Resources) == 1, page.Body)
 		return page.JSON200.Resources[0].Id, page.JSON200.Next
 	}
-	found, _ := pageOfOne(ListResourcesParams{Unique: new("email"), Value: new(phase + "+1@example.com")})
+	found, _ := pageOfOne(ListResourcesParams{Unique: new("email"), Value: &[]string{phase + "+1@example.com"}})
 	check(found == id, found)
 	first, next := pageOfOne(ListResourcesParams{Limit: new(Limit(1))})
 	second, next := pageOfOne(ListResourcesParams{Limit: new(Limit(1)), After: next})
