@@ -60,7 +60,10 @@ func (t *Tally) noteLost(k *OpenKey) {
 	if !k.lost {
 		t.counts.Lost++
 	}
-	k.lost, t.byData[k.data], t.latestLoss = true, k, k
+	k.lost, t.latestLoss = true, k
+	if earlier := t.byData[k.data]; earlier == nil || earlier.Resource == "" || k.Resource != "" { // otherwise k may be the new key for earlier
+		t.byData[k.data] = k
+	}
 }
 
 // noteRefusal notes a final response other than 201.

@@ -50,6 +50,17 @@ func TestARequestFromBeforeALossIsNoReactionToIt(t *testing.T) {
 	}
 }
 
+func TestANewKeyIsNoticedIfAFaultTakesItsFirstResponse(t *testing.T) {
+	tally := NewTally(Plan{})
+	tally.gets("a", "1", http.StatusCreated) // lost
+	tally.missed(tally.arrives("b", "1"), false)
+	tally.gets("b", "1", http.StatusCreated) // lost too
+	tally.gets("b", "1", http.StatusCreated)
+	if s := tally.Summary(false); s.By[NewKey].Count != 1 {
+		t.Errorf("got %+v", s)
+	}
+}
+
 // Both clients store equal data after each of 20 losses, and are interrupted before any retry.
 func TestEqualOrdersExcuseOnlyAClientThatPlacesThemOften(t *testing.T) {
 	for want, twice := range map[Reaction]func(order int) bool{
