@@ -129,7 +129,7 @@ func TestTheVerdictsOfAClient(t *testing.T) {
 			done; sleep 0.1; done; done`, 1, `wrong: .* same data under a new key`},
 		{"no retry after a 503", "--thorough", `for i in {1..4}; do limit=3 create k$i $i; done; create k5 5 '201|503'`, 1, `wrong: 1 time.* key k5 `},
 		{"the import", "--thorough", `printf '{"n":%d}\n' {1..300} | "$onced" resource import - --key-prefix test: >/dev/null`, 0, `300 creates .* right: 34 times.* passed: `},
-		{"the sign-up example, with the Go library", "--thorough --flags=--unique=email", fmt.Sprintf(`%q --nodes "$ONCED_ADDR" --listen %s &
+		{"the sign-up example, with the Go library", "--thorough --flags=--unique=lower(trim(email)),worker", fmt.Sprintf(`%q --nodes "$ONCED_ADDR" --listen %s &
 			for i in {1..11}; do
 			  curl -fs --retry 90 --retry-delay 1 --retry-connrefused %[2]s/signup -H "Idempotency-Key: $i" -d '{"email":"'$i'@example.com","password":"x"}'
 			done`, programFile(t, signUpProgram), loopback.FreeFor(t, 1)[0]), 0, `11 creates .* right: 6 times.* passed: `},
