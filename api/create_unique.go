@@ -16,7 +16,7 @@ import (
 
 // addUniques adds the values that data has in the unique fields to c. It refuses too many values, and waits until
 // the index of a field in this node's --unique is built. Neither applies to a retry, which may be older than the field.
-func (s *server) addUniques(x *exchange, c *fsm.Command, data jsontext.Value) (err error) {
+func (s *storing) addUniques(c *fsm.Command, data jsontext.Value) (err error) {
 	for caughtUp := false; ; caughtUp = true {
 		fields := s.cluster.UniqueFields()
 		names := fields.Names()
@@ -29,10 +29,10 @@ func (s *server) addUniques(x *exchange, c *fsm.Command, data jsontext.Value) (e
 			if err != nil {
 				return err
 			}
-			return s.addReplacedUniques(x, c, fields)
+			return s.addReplacedUniques(c, fields)
 		}
 		if !caughtUp { // this node's state may lack the end of the build, or the key
-			if err := s.cluster.ReadBarrier(x.context()); err != nil {
+			if err := s.catchUp(); err != nil {
 				return err
 			}
 			continue
@@ -53,7 +53,7 @@ func (s *server) addUniques(x *exchange, c *fsm.Command, data jsontext.Value) (e
 		if s.cluster.Full() { // the build waits for space too, so holding the request would not help
 			err = cluster.ErrFull
 		} else {
-			err = s.hold(x, awaited)
+			err = s.hold(s.held, s.x, awaited)
 		}
 		if err != nil {
 			s.met.claimed(c.Surface, nil, err)
@@ -63,13 +63,13 @@ func (s *server) addUniques(x *exchange, c *fsm.Command, data jsontext.Value) (e
 }
 
 // addReplacedUniques adds the values that builds have indexed for the resource that c replaces.
-func (s *server) addReplacedUniques(x *exchange, c *fsm.Command, fields cluster.UniqueFields) error {
+func (s *storing) addReplacedUniques(c *fsm.Command, fields cluster.UniqueFields) error {
 	if c.Replaces == "" || !fields.WereBuilt() {
 		return nil
 	}
 	old, err := s.cluster.Resource(c.Namespace, c.Replaces)
 	if old == nil && err == nil { // this node may lag
-		if err = s.cluster.ReadBarrier(x.context()); err == nil {
+		if err = s.catchUp(); err == nil {
 			old, err = s.cluster.Resource(c.Namespace, c.Replaces)
 		}
 	}

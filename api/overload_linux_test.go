@@ -17,7 +17,7 @@ func TestOnlyALateRequestWhoseClientHasGivenUpGetsNoResponse(t *testing.T) {
 	for _, tt := range []struct {
 		turn          shed.Turn
 		leaves, ended bool
-	}{{shed.Late, true, true}, {shed.Late, false, false}, {shed.NoTurn, true, false}} {
+	}{{shed.Late, true, true}, {shed.Late, false, false}, {shed.OnTime, true, false}} {
 		l, err := net.Listen("tcp", "127.0.0.1:0")
 		if err != nil {
 			t.Fatal(err)

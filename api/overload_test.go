@@ -33,7 +33,7 @@ func TestNewKeysInLineDoNotCrowdOutARenewal(t *testing.T) {
 	defer waiting.Wait()
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	s.node.inBegin = func() { _, _ = gate.Enter(ctx, 1) }
+	s.node.inBegin = func() { _, _ = gate.Enter(ctx, 1, 1) }
 	for i := range limit {
 		waiting.Go(func() { s.send("POST", fmt.Sprintf("/v1/keys/%d/claim", i), "") })
 	}

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"context"
 	"encoding/base64"
 	"fmt"
 	"net/http"
@@ -108,8 +109,8 @@ func knownFields(fields cluster.UniqueFields) string {
 }
 
 // hold lets a request wait for the build of a field, and returns cluster.ErrIndexing if that takes too long.
-func (s *server) hold(x *exchange, field string) error {
-	err := s.cluster.AwaitUnique(x.context(), field)
+func (s *server) hold(ctx context.Context, x *exchange, field string) error {
+	err := s.cluster.AwaitUnique(ctx, field)
 	if err != nil {
 		respond.NoteHeld(x.ResponseWriter)
 	}

@@ -37,17 +37,10 @@ func (n *Node) Replay(c *fsm.Command) *fsm.Outcome {
 // NewKeys returns the gate at which creates and claims of new keys wait at this node.
 func (n *Node) NewKeys() *shed.Gate { return n.newKeys }
 
-// CheckOverload returns a *shed.Refusal if the key of c is new, and this node has no time for it. It first waits for the
-// request's turn at the CPU, unless the request has had it. Each kind of request takes its turn at another moment:
-//
-//	a create or claim over HTTP   before its body is read, so that it costs little while it waits
-//	a create on a link            once it is known to be no replay. One goroutine runs a link's replays
-//	                              in a row, and turns would cost each of them 15 % more CPU
-//	a gateway's claim             in Begin, once its key is known to be new
+// CheckOverload returns a *shed.Refusal if the key of c is new, and this node has no time for it. turn says how the request's
+// wait for the CPU has ended. A create or claim over HTTP waits before its body is read, so that it costs little meanwhile.
+// A gateway's claim waits in Begin, once its key is known to be new.
 func (n *Node) CheckOverload(c *fsm.Command, turn shed.Turn) error {
-	if turn == shed.NoTurn {
-		turn = n.newKeys.AwaitTurn()
-	}
 	if turn != shed.Late {
 		return nil
 	}
@@ -57,8 +50,8 @@ func (n *Node) CheckOverload(c *fsm.Command, turn shed.Turn) error {
 	return n.newKeys.Refuse()
 }
 
-// Begin runs a CLAIM, a CREATE or a CANCEL. Most retries are replayed from this node's own state
-// (local.go), everything else goes through the log.
+// Begin runs a CLAIM, a CREATE, a BATCH or a CANCEL. Most retries are replayed from this node's own state
+// (local.go), everything else goes through the log. So does a BATCH, whose creates all count as new keys.
 //
 // If another request has claimed the key, Begin waits for the end of that claim, up to wait. Then
 // it begins again under a new request id, so a waiting request may become the one that runs.
@@ -167,13 +160,14 @@ func (n *Node) commitBegin(ctx context.Context, c *fsm.Command, known bool) (_ r
 		return n.committer.commit(ctx, c)
 	}
 	if c.Surface == fsm.Surface_SURFACE_GATEWAY { // package api has checked the others
-		if err := n.CheckOverload(c, shed.NoTurn); err != nil {
+		if err := n.CheckOverload(c, n.newKeys.AwaitTurn()); err != nil {
 			return rpc.Result{}, err
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, n.cfg.RequestTimeout)
 	defer cancel()
-	ticket, err := n.newKeys.Enter(ctx, min(max(c.SizeVT(), minKeyWeight), maxBatchBytes))
+	keys := max(len(c.Creates), 1)
+	ticket, err := n.newKeys.Enter(ctx, keys, max(min(c.SizeVT(), maxBatchBytes), keys*minKeyWeight))
 	if _, refused := errors.AsType[*shed.Refusal](err); refused {
 		return rpc.Result{}, err
 	} else if err != nil {

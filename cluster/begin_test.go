@@ -277,7 +277,7 @@ func TestOnlyANewKeyIsRefusedForBeingLate(t *testing.T) {
 		c := startCluster(t, 1, nil)
 		c.begin(0, claimOf("known", "a", time.Hour, fsm.OnLapse_BLOCK), 0, fsm.Code_GRANTED)
 		for _, key := range []string{"known", "new"} {
-			for _, turn := range []shed.Turn{shed.NoTurn, shed.OnTime, shed.Late} {
+			for _, turn := range []shed.Turn{shed.OnTime, shed.Late} {
 				err := c.nodes[0].CheckOverload(claimOf(key, "b", time.Hour, fsm.OnLapse_BLOCK), turn)
 				if _, refused := errors.AsType[*shed.Refusal](err); refused != (key == "new" && turn == shed.Late) {
 					t.Errorf("the key %s, after the turn %d: %v", key, turn, err)

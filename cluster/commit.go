@@ -58,10 +58,7 @@ func (cm *committer) commit(ctx context.Context, c *fsm.Command) (rpc.Result, er
 		c.Origin = cmp.Or(c.Origin, new(fsm.Origin))
 		c.Origin.Node = cmp.Or(c.Origin.Node, cm.cfg.NodeID)
 	}
-	if len(c.RequestId) == 0 {
-		c.RequestId = make([]byte, 16)
-		rand.Read(c.RequestId)
-	}
+	identify(c)
 	if size := c.SizeVT(); size > MaxCommand {
 		return rpc.Result{}, fmt.Errorf("send command: %d bytes are more than %d", size, MaxCommand)
 	}
@@ -89,7 +86,7 @@ func (cm *committer) commit(ctx context.Context, c *fsm.Command) (rpc.Result, er
 		case r.Verdict == rpc.Unknown:
 			maybeApplied = true
 		case r.Verdict != rpc.Applied: // nothing was done
-		case maybeApplied && c.Resource != nil && r.Outcome.Time > c.NotAfter: // no copy can succeed any more (encode)
+		case maybeApplied && c.NeedsNewID() && r.Outcome.Time > c.NotAfter: // no copy can succeed any more (encode)
 			return rpc.Result{}, &unavailable{maybeApplied: true}
 		case r.Outcome.Code == fsm.Code_TOO_LATE, r.Outcome.Code == fsm.Code_NOT_BOUND:
 			// Send c again: NotAfter was too early, the term has changed, or the cluster is still forming.
@@ -105,6 +102,17 @@ func (cm *committer) commit(ctx context.Context, c *fsm.Command) (rpc.Result, er
 	}
 }
 
+// identify gives c and its creates a request id each, unless they have one.
+func identify(c *fsm.Command) {
+	if len(c.RequestId) == 0 {
+		c.RequestId = make([]byte, 16)
+		rand.Read(c.RequestId)
+	}
+	for _, create := range c.Creates {
+		identify(create)
+	}
+}
+
 // awaitNextTry keeps the commands that wait, of which there may be thousands, from delaying the election that they
 // wait for. They do not poll while there is no leader. Then creates and claims take turns, so that raft's messages,
 // renewals and completions go first.
@@ -114,7 +122,7 @@ func (cm *committer) awaitNextTry(ctx context.Context, c *fsm.Command, leader st
 	} else {
 		err = cm.backOff(ctx, tries, changed)
 	}
-	if c.Kind == fsm.Kind_CREATE || c.Kind == fsm.Kind_CLAIM {
+	if c.Kind == fsm.Kind_CREATE || c.Kind == fsm.Kind_BATCH || c.Kind == fsm.Kind_CLAIM {
 		cm.retries.Await()
 	}
 	return cmp.Or(err, ctx.Err()) // ctx may have ended during the turn
@@ -131,7 +139,7 @@ func (cm *committer) awaitNextTry(ctx context.Context, c *fsm.Command, leader st
 //
 // A create that may have been applied keeps its NotAfter, because the state recognizes its copies only until then.
 func (cm *committer) encode(ctx context.Context, c *fsm.Command, maybeApplied bool) ([]byte, error) {
-	if deadline, _ := ctx.Deadline(); c.Resource == nil || !maybeApplied {
+	if deadline, _ := ctx.Deadline(); !c.NeedsNewID() || !maybeApplied {
 		c.NotAfter = cm.clock.Now() + time.Until(deadline).Milliseconds() + 1
 	}
 	c.Term = max(c.Term, cm.raft.term())

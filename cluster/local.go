@@ -40,7 +40,7 @@ func (l *local) mayBeWithdrawn(namespace, key string) bool {
 // Such a record changes only if an operator forgets it.
 // known says whether it has seen a record of the key.
 func (l *local) decide(c *fsm.Command) (_ *fsm.Outcome, known bool, _ error) {
-	if loading, _, _ := l.state.Loading(); loading || c.Kind == fsm.Kind_CANCEL || l.state.Meta().FeatureLevel < fsm.OldestLevel || l.predatesNode() {
+	if loading, _, _ := l.state.Loading(); loading || c.Kind == fsm.Kind_CANCEL || c.Kind == fsm.Kind_BATCH || l.state.Meta().FeatureLevel < fsm.OldestLevel || l.predatesNode() {
 		return nil, false, nil
 	}
 	if c.FormerNamespace != "" { // if that has a record too, the state machine chooses between the two

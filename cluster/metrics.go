@@ -48,7 +48,7 @@ func newMetrics() *metrics {
 	counter := func(name, help string) prometheus.Counter {
 		return register.NewCounter(prometheus.CounterOpts{Namespace: "onced", Name: name, Help: help})
 	}
-	m.batchSize = histogram("batch_commands", "Commands in a log entry that this node proposed.", prometheus.ExponentialBuckets(1, 2, 11))
+	m.batchSize = histogram("batch_commands", "Commands in a log entry that this node proposed. Each create of a batch counts as one.", prometheus.ExponentialBuckets(1, 2, 11))
 	m.queueSeconds = histogram("queue_seconds", "Time that a command waits for its log entry, on the leader.", durationBuckets)
 	m.commitSeconds = histogram("commit_seconds", "Time from proposing a Raft log entry to applying it, on the leader.", durationBuckets)
 	m.forwardSeconds = histogram("forward_seconds", "Round-trip time of a command forwarded to the leader.", durationBuckets)
@@ -77,6 +77,11 @@ func (m *metrics) count(o *fsm.Outcome) *fsm.Outcome {
 		m.newKeys.Add(1)
 	case fsm.Code_REPLAY:
 		m.replays.Add(1)
+	}
+	for _, each := range o.GetOutcomes() {
+		if each.Record.GetResponse() != nil { // otherwise it begins again, alone
+			m.count(each)
+		}
 	}
 	return o
 }

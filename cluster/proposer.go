@@ -70,8 +70,9 @@ func (p *proposer) propose(pr proposal) {
 		return
 	}
 	pr.queued = time.Now()
+	before := p.queue.length
 	p.queue.add(pr)
-	if p.queue.length == max(p.wanted, 1) { // the first command, or the last one that the entry waits for
+	if wanted := max(p.wanted, 1); before < wanted && p.queue.length >= wanted { // the first command, or the last one that the entry waits for
 		p.wanted = 0
 		signal(p.wake)
 	}
@@ -137,12 +138,12 @@ func (p *proposer) proposeBatch(batch []proposal) {
 		return
 	}
 	startedAt := time.Now()
-	commands := make([][]byte, len(batch))
+	commands, count := make([][]byte, len(batch)), 0
 	for i, pr := range batch {
-		commands[i] = pr.command
+		commands[i], count = pr.command, count+pr.count
 		p.met.queueSeconds.Observe(startedAt.Sub(pr.queued).Seconds())
 	}
-	p.met.batchSize.Observe(float64(len(batch)))
+	p.met.batchSize.Observe(float64(count))
 	future := p.raft.Apply(fsm.EncodeEntry(now, commands), enqueueTimeout)
 	err := raftfix.Await(p.context, future, nil)
 	took := time.Since(startedAt)
@@ -150,7 +151,7 @@ func (p *proposer) proposeBatch(batch []proposal) {
 		p.met.commitSeconds.Observe(took.Seconds())
 	}
 	p.wg.Go(func() { finishBatch(batch, future, err) })
-	p.gather(len(batch), took)
+	p.gather(count, took)
 }
 
 // gather makes the next entry wait for more commands (see proposer), unless enough are queued.

@@ -27,6 +27,7 @@ type proposal struct {
 	done     func(rpc.Result)
 	queued   time.Time
 	notAfter int64 // that of the command
+	count    int   // 1, or the number of creates in a BATCH. All numbers of commands here are sums of these
 }
 
 // Each log entry has space for every lane, in this order, so no lane keeps another waiting. In one line, with syncs of
@@ -64,8 +65,9 @@ func (q *queue) isFull() bool { return q.length >= maxProposals || q.bytes >= ma
 
 func (q *queue) add(pr proposal) {
 	lane := laneOf(pr.command)
+	pr.count = fsm.CountOf(pr.command)
 	q.lanes[lane] = append(q.lanes[lane], pr)
-	q.length, q.bytes = q.length+1, q.bytes+len(pr.command)
+	q.length, q.bytes = q.length+pr.count, q.bytes+len(pr.command)
 }
 
 // remove removes and returns the commands for which chosen is true. It asks for them lane by lane, the oldest first.
@@ -76,7 +78,7 @@ func (q *queue) remove(chosen func(lane int, pr proposal) bool) (removed []propo
 				return false
 			}
 			removed = append(removed, pr)
-			q.length, q.bytes = q.length-1, q.bytes-len(pr.command)
+			q.length, q.bytes = q.length-pr.count, q.bytes-len(pr.command)
 			return true
 		})
 	}
@@ -120,7 +122,7 @@ type batch struct {
 // takes reports whether the entry takes a command. It is called for the whole queue, in order.
 func (b *batch) takes(lane int, pr proposal) bool {
 	l, kind, size := &b.lanes[lane], fsm.KindOf(pr.command), len(pr.command)
-	l.full = l.full || l.commands == maxBatchCommands || l.commands > 0 && l.bytes+size > maxBatchBytes ||
+	l.full = l.full || l.commands > 0 && (l.commands+pr.count > maxBatchCommands || l.bytes+size > maxBatchBytes) ||
 		b.bytes > 0 && b.bytes+size > MaxCommand // two of the longest commands would exceed logstore.MaxEntry
 	if l.full && kind != fsm.Kind_COMPLETE {
 		return false // the commands behind it stay too
@@ -131,7 +133,7 @@ func (b *batch) takes(lane int, pr proposal) bool {
 		b.completionWaits = b.completionWaits || kind == fsm.Kind_COMPLETE
 		return false
 	}
-	l.commands, l.bytes, b.bytes = l.commands+1, l.bytes+size, b.bytes+size
+	l.commands, l.bytes, b.bytes = l.commands+pr.count, l.bytes+size, b.bytes+size
 	switch kind {
 	case fsm.Kind_COMPLETE:
 		b.completions++

@@ -150,7 +150,7 @@ func CheckCommand(b []byte) (*Command, error) {
 		return nil, fmt.Errorf("decode command: %w: %w", ErrUndecodable, err)
 	}
 	switch {
-	case c.Kind <= Kind_KIND_NONE || c.Kind > Kind_INDEX_UNIQUE:
+	case c.Kind <= Kind_KIND_NONE || c.Kind > Kind_BATCH:
 		return nil, fmt.Errorf("decode command: %w: kind %d", ErrUndecodable, c.Kind)
 	case !c.onlyKnown():
 		return nil, fmt.Errorf("decode command: %w: unknown field or value in %v", ErrUndecodable, c.Kind)
@@ -180,6 +180,9 @@ func (c *Command) onlyKnown() bool {
 		known = known && len(r.unknownFields) == 0 && r.Encoding >= 0 && r.Encoding <= BodyEncoding_ZSTD
 	}
 	known = known && allKnown(c.Uniques) && allKnown(c.ReplacedUniques)
+	for _, create := range c.Creates {
+		known = known && create.onlyKnown()
+	}
 	if c.Step != nil {
 		known = known && len(c.Step.unknownFields) == 0
 		for _, r := range c.Step.Resources {

@@ -89,6 +89,8 @@ const (
 	Kind_ADD_UNIQUE    Kind = 22
 	Kind_REMOVE_UNIQUE Kind = 23
 	Kind_INDEX_UNIQUE  Kind = 24
+	// From level 10 on: BATCH applies several CREATEs in their order (batch.go).
+	Kind_BATCH Kind = 25
 )
 
 // Enum value maps for Kind.
@@ -119,6 +121,7 @@ var (
 		22: "ADD_UNIQUE",
 		23: "REMOVE_UNIQUE",
 		24: "INDEX_UNIQUE",
+		25: "BATCH",
 	}
 	Kind_value = map[string]int32{
 		"KIND_NONE":       0,
@@ -146,6 +149,7 @@ var (
 		"ADD_UNIQUE":      22,
 		"REMOVE_UNIQUE":   23,
 		"INDEX_UNIQUE":    24,
+		"BATCH":           25,
 	}
 )
 
@@ -1851,7 +1855,9 @@ type Command struct {
 	// ADD_UNIQUE, from level 10 on, and the FEATURE_LEVEL that reaches 10: the unique fields whose names are expressions.
 	Expressions []string `protobuf:"bytes,44,rep,name=expressions,proto3" json:"expressions,omitempty"`
 	// The FEATURE_LEVEL that reaches 10: no stored id has a later time.
-	LatestIdTime  int64 `protobuf:"varint,45,opt,name=latest_id_time,json=latestIdTime,proto3" json:"latest_id_time,omitempty"`
+	LatestIdTime int64 `protobuf:"varint,45,opt,name=latest_id_time,json=latestIdTime,proto3" json:"latest_id_time,omitempty"`
+	// BATCH: CREATEs with a resource. The not_after and the term of the batch hold for each.
+	Creates       []*Command `protobuf:"bytes,46,rep,name=creates,proto3" json:"creates,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -2192,6 +2198,13 @@ func (x *Command) GetLatestIdTime() int64 {
 		return x.LatestIdTime
 	}
 	return 0
+}
+
+func (x *Command) GetCreates() []*Command {
+	if x != nil {
+		return x.Creates
+	}
+	return nil
 }
 
 // Entry is the payload of one log entry: many commands, applied in order.
@@ -3139,8 +3152,10 @@ type Outcome struct {
 	RestoredFence uint64 `protobuf:"varint,8,opt,name=restored_fence,json=restoredFence,proto3" json:"restored_fence,omitempty"`
 	// EXPIRE: how many resources it found expired.
 	ExpiredResources uint32 `protobuf:"varint,9,opt,name=expired_resources,json=expiredResources,proto3" json:"expired_resources,omitempty"`
-	unknownFields    protoimpl.UnknownFields
-	sizeCache        protoimpl.SizeCache
+	// BATCH: the outcome of each create.
+	Outcomes      []*Outcome `protobuf:"bytes,10,rep,name=outcomes,proto3" json:"outcomes,omitempty"`
+	unknownFields protoimpl.UnknownFields
+	sizeCache     protoimpl.SizeCache
 }
 
 func (x *Outcome) Reset() {
@@ -3236,6 +3251,13 @@ func (x *Outcome) GetExpiredResources() uint32 {
 	return 0
 }
 
+func (x *Outcome) GetOutcomes() []*Outcome {
+	if x != nil {
+		return x.Outcomes
+	}
+	return nil
+}
+
 var File_fsm_fsm_proto protoreflect.FileDescriptor
 
 const file_fsm_fsm_proto_rawDesc = "" +
@@ -3326,7 +3348,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\bpurchase\x18\x01 \x01(\fR\bpurchase\x12\x16\n" +
 	"\x06within\x18\x02 \x01(\x03R\x06within\x12\x16\n" +
 	"\x06refuse\x18\x03 \x01(\bR\x06refuse\x12\x14\n" +
-	"\x05allow\x18\x04 \x01(\tR\x05allow\"\x8c\f\n" +
+	"\x05allow\x18\x04 \x01(\tR\x05allow\"\xbd\f\n" +
 	"\aCommand\x12&\n" +
 	"\x04kind\x18\x01 \x01(\x0e2\x12.onced.fsm.v1.KindR\x04kind\x12\x1d\n" +
 	"\n" +
@@ -3379,7 +3401,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\n" +
 	"expires_in\x18+ \x01(\x03R\texpiresIn\x12 \n" +
 	"\vexpressions\x18, \x03(\tR\vexpressions\x12$\n" +
-	"\x0elatest_id_time\x18- \x01(\x03R\flatestIdTimeJ\x04\b\x16\x10\x17\"7\n" +
+	"\x0elatest_id_time\x18- \x01(\x03R\flatestIdTime\x12/\n" +
+	"\acreates\x18. \x03(\v2\x15.onced.fsm.v1.CommandR\acreatesJ\x04\b\x16\x10\x17\"7\n" +
 	"\x05Entry\x12\x12\n" +
 	"\x04time\x18\x01 \x01(\x03R\x04time\x12\x1a\n" +
 	"\bcommands\x18\x02 \x03(\fR\bcommands\"\xbb\a\n" +
@@ -3470,7 +3493,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\vid_position\x18\x14 \x01(\x04R\n" +
 	"idPosition\x12*\n" +
 	"\x11first_id_position\x18\x15 \x01(\x04R\x0ffirstIdPosition\x12\x12\n" +
-	"\x04ends\x18\x16 \x01(\x04R\x04endsJ\x04\b\x0e\x10\x0fJ\x04\b\x0f\x10\x10\"\xa9\x02\n" +
+	"\x04ends\x18\x16 \x01(\x04R\x04endsJ\x04\b\x0e\x10\x0fJ\x04\b\x0f\x10\x10\"\xdc\x02\n" +
 	"\aOutcome\x12&\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x12.onced.fsm.v1.CodeR\x04code\x12,\n" +
 	"\x06record\x18\x02 \x01(\v2\x14.onced.fsm.v1.RecordR\x06record\x12\x1a\n" +
@@ -3480,7 +3503,9 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x05count\x18\x06 \x01(\rR\x05count\x12\x16\n" +
 	"\x06former\x18\a \x01(\bR\x06former\x12%\n" +
 	"\x0erestored_fence\x18\b \x01(\x04R\rrestoredFence\x12+\n" +
-	"\x11expired_resources\x18\t \x01(\rR\x10expiredResources*\xe1\x02\n" +
+	"\x11expired_resources\x18\t \x01(\rR\x10expiredResources\x121\n" +
+	"\boutcomes\x18\n" +
+	" \x03(\v2\x15.onced.fsm.v1.OutcomeR\boutcomes*\xec\x02\n" +
 	"\x04Kind\x12\r\n" +
 	"\tKIND_NONE\x10\x00\x12\t\n" +
 	"\x05CLAIM\x10\x01\x12\t\n" +
@@ -3512,7 +3537,8 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\n" +
 	"ADD_UNIQUE\x10\x16\x12\x11\n" +
 	"\rREMOVE_UNIQUE\x10\x17\x12\x10\n" +
-	"\fINDEX_UNIQUE\x10\x18*V\n" +
+	"\fINDEX_UNIQUE\x10\x18\x12\t\n" +
+	"\x05BATCH\x10\x19*V\n" +
 	"\aSurface\x12\x10\n" +
 	"\fSURFACE_NONE\x10\x00\x12\x10\n" +
 	"\fSURFACE_KEYS\x10\x01\x12\x12\n" +
@@ -3642,29 +3668,31 @@ var file_fsm_fsm_proto_depIdxs = []int32{
 	13, // 18: onced.fsm.v1.Command.step:type_name -> onced.fsm.v1.UniqueStep
 	30, // 19: onced.fsm.v1.Command.resource:type_name -> onced.fsm.v1.Resource
 	11, // 20: onced.fsm.v1.Command.replaced_uniques:type_name -> onced.fsm.v1.Unique
-	3,  // 21: onced.fsm.v1.Record.state:type_name -> onced.fsm.v1.State
-	1,  // 22: onced.fsm.v1.Record.surface:type_name -> onced.fsm.v1.Surface
-	2,  // 23: onced.fsm.v1.Record.on_lapse:type_name -> onced.fsm.v1.OnLapse
-	10, // 24: onced.fsm.v1.Record.response:type_name -> onced.fsm.v1.Response
-	19, // 25: onced.fsm.v1.Record.origin:type_name -> onced.fsm.v1.Origin
-	22, // 26: onced.fsm.v1.Record.note:type_name -> onced.fsm.v1.Note
-	27, // 27: onced.fsm.v1.Record.purchase:type_name -> onced.fsm.v1.Purchase
-	4,  // 28: onced.fsm.v1.Record.withheld:type_name -> onced.fsm.v1.Withheld
-	20, // 29: onced.fsm.v1.Record.subject:type_name -> onced.fsm.v1.Subject
-	29, // 30: onced.fsm.v1.SameRequests.requests:type_name -> onced.fsm.v1.SameRequest
-	5,  // 31: onced.fsm.v1.Resource.encoding:type_name -> onced.fsm.v1.BodyEncoding
-	11, // 32: onced.fsm.v1.Resource.uniques:type_name -> onced.fsm.v1.Unique
-	11, // 33: onced.fsm.v1.End.uniques:type_name -> onced.fsm.v1.Unique
-	34, // 34: onced.fsm.v1.Done.outcome:type_name -> onced.fsm.v1.Outcome
-	15, // 35: onced.fsm.v1.Meta.nodes:type_name -> onced.fsm.v1.Node
-	12, // 36: onced.fsm.v1.Meta.unique_fields:type_name -> onced.fsm.v1.UniqueField
-	8,  // 37: onced.fsm.v1.Outcome.code:type_name -> onced.fsm.v1.Code
-	26, // 38: onced.fsm.v1.Outcome.record:type_name -> onced.fsm.v1.Record
-	39, // [39:39] is the sub-list for method output_type
-	39, // [39:39] is the sub-list for method input_type
-	39, // [39:39] is the sub-list for extension type_name
-	39, // [39:39] is the sub-list for extension extendee
-	0,  // [0:39] is the sub-list for field type_name
+	24, // 21: onced.fsm.v1.Command.creates:type_name -> onced.fsm.v1.Command
+	3,  // 22: onced.fsm.v1.Record.state:type_name -> onced.fsm.v1.State
+	1,  // 23: onced.fsm.v1.Record.surface:type_name -> onced.fsm.v1.Surface
+	2,  // 24: onced.fsm.v1.Record.on_lapse:type_name -> onced.fsm.v1.OnLapse
+	10, // 25: onced.fsm.v1.Record.response:type_name -> onced.fsm.v1.Response
+	19, // 26: onced.fsm.v1.Record.origin:type_name -> onced.fsm.v1.Origin
+	22, // 27: onced.fsm.v1.Record.note:type_name -> onced.fsm.v1.Note
+	27, // 28: onced.fsm.v1.Record.purchase:type_name -> onced.fsm.v1.Purchase
+	4,  // 29: onced.fsm.v1.Record.withheld:type_name -> onced.fsm.v1.Withheld
+	20, // 30: onced.fsm.v1.Record.subject:type_name -> onced.fsm.v1.Subject
+	29, // 31: onced.fsm.v1.SameRequests.requests:type_name -> onced.fsm.v1.SameRequest
+	5,  // 32: onced.fsm.v1.Resource.encoding:type_name -> onced.fsm.v1.BodyEncoding
+	11, // 33: onced.fsm.v1.Resource.uniques:type_name -> onced.fsm.v1.Unique
+	11, // 34: onced.fsm.v1.End.uniques:type_name -> onced.fsm.v1.Unique
+	34, // 35: onced.fsm.v1.Done.outcome:type_name -> onced.fsm.v1.Outcome
+	15, // 36: onced.fsm.v1.Meta.nodes:type_name -> onced.fsm.v1.Node
+	12, // 37: onced.fsm.v1.Meta.unique_fields:type_name -> onced.fsm.v1.UniqueField
+	8,  // 38: onced.fsm.v1.Outcome.code:type_name -> onced.fsm.v1.Code
+	26, // 39: onced.fsm.v1.Outcome.record:type_name -> onced.fsm.v1.Record
+	34, // 40: onced.fsm.v1.Outcome.outcomes:type_name -> onced.fsm.v1.Outcome
+	41, // [41:41] is the sub-list for method output_type
+	41, // [41:41] is the sub-list for method input_type
+	41, // [41:41] is the sub-list for extension type_name
+	41, // [41:41] is the sub-list for extension extendee
+	0,  // [0:41] is the sub-list for field type_name
 }
 
 func init() { file_fsm_fsm_proto_init() }

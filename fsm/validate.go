@@ -64,6 +64,8 @@ func (c *Command) invalid() string {
 		return c.invalidToken()
 	case Kind_DELETE_RESOURCE:
 		return c.invalidResource()
+	case Kind_BATCH:
+		return c.invalidBatch()
 	}
 	if len(c.RequestId) != requestIDSize { // all remaining kinds change the record of a key
 		return "the request id is not 16 bytes"

@@ -47,6 +47,12 @@ func NoteHeld(w http.ResponseWriter) {
 	}
 }
 
+// IsCutOff reports whether a response to w would have protocol.CutOffHeader now.
+func IsCutOff(w http.ResponseWriter) bool {
+	fw, ok := w.(*failoverWriter)
+	return ok && (fw.failover.GaveUp() || fw.cutOff())
+}
+
 // failoverWriter writes the response to a request with protocol.FailoverHeader.
 type failoverWriter struct {
 	http.ResponseWriter
@@ -60,7 +66,7 @@ type failoverWriter struct {
 
 func (w *failoverWriter) WriteHeader(status int) {
 	gaveUp := w.failover.GaveUp()
-	if gaveUp || w.cutOff() {
+	if IsCutOff(w) {
 		w.Header().Set(protocol.CutOffHeader, "true")
 	}
 	var retry, substitute int // the status after which the caller tries elsewhere, and what stands in for it otherwise

@@ -174,7 +174,7 @@ func TestTheRefusalOfAnOverloadedNodeReachesTheCaller(t *testing.T) {
 		others.Go(func() {
 			for holder.Sleep(ctx, 20*time.Millisecond) {
 				others.Go(func() {
-					if ticket, err := gate.Enter(ctx, math.MaxInt32); err == nil { // it uses up the capacity alone
+					if ticket, err := gate.Enter(ctx, 1, math.MaxInt32); err == nil { // it uses up the capacity alone
 						time.Sleep(40 * time.Millisecond)
 						gate.Leave(ticket, true)
 					}

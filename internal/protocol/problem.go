@@ -300,12 +300,17 @@ func EncodeJSON(v any) ([]byte, error) {
 func ProblemOfBody(w http.ResponseWriter, err error) *Problem {
 	w.Header().Set("Connection", "close")
 	if over, ok := errors.AsType[*http.MaxBytesError](err); ok {
-		return TooLarge.With(fmt.Sprintf("the body is over the limit of %d bytes: the request had no effect", over.Limit))
+		return ProblemOfSize(over.Limit)
 	}
 	if errors.Is(err, os.ErrDeadlineExceeded) {
 		return RequestTimeout
 	}
 	return BadRequest.With("the body is incomplete or malformed: the request had no effect")
+}
+
+// ProblemOfSize returns the response to a body of more than limit bytes.
+func ProblemOfSize(limit int64) *Problem {
+	return TooLarge.With(fmt.Sprintf("the body is over the limit of %d bytes: the request had no effect", limit))
 }
 
 // IsFromOlderNode reports whether detail is how an older node refuses a field of a create, or ?erase=true.

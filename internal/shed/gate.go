@@ -46,14 +46,18 @@ func NewGate(capacity int) *Gate {
 type Turn uint8
 
 const (
-	NoTurn Turn = iota // it has not waited yet
-	OnTime
-	Late // if its key turns out to be new, the caller must Refuse it
+	OnTime Turn = iota
+	Late        // if its key turns out to be new, the caller must Refuse it
 )
 
 // AwaitTurn waits until the CPU has time for a request that may bring a new key.
-func (g *Gate) AwaitTurn() Turn {
-	if late := g.turns.Await(); late {
+func (g *Gate) AwaitTurn() Turn { return g.awaitTurns(1) }
+
+// AwaitRound is AwaitTurn for a batch of creates, which needs the CPU for as long as a round of other requests, or longer.
+func (g *Gate) AwaitRound() Turn { return g.awaitTurns(RequestsPerRound) }
+
+func (g *Gate) awaitTurns(turns int) Turn {
+	if late := g.turns.take(turns); late {
 		return Late
 	}
 	return OnTime
@@ -82,23 +86,23 @@ func (*Refusal) Error() string { return "more new keys arrive at this node than 
 func (g *Gate) Refuse() error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	return g.refuse(time.Now())
+	return g.refuse(time.Now(), 1)
 }
 
-func (g *Gate) refuse(now time.Time) error {
-	g.refusals++
-	return &Refusal{RetryAfter: g.overload.refuse(now, g.window.rate)}
+func (g *Gate) refuse(now time.Time, keys int) error {
+	g.refusals += int64(keys)
+	return &Refusal{RetryAfter: g.overload.refuse(now, keys, g.window.rate)}
 }
 
 // TurnAway is for a request that a limit on requests in flight keeps from the lines, which would have grown. It returns
 // a Refusal if the node is overloaded, since the limit's own pause of 1 s would keep it so. Otherwise it returns nil.
-func (g *Gate) TurnAway() error {
+func (g *Gate) TurnAway(keys int) error {
 	g.turns.noteGrowth()
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	now := time.Now()
 	if g.window.noteLoss(now); g.overload.lasts(now) {
-		return g.refuse(now)
+		return g.refuse(now, keys)
 	}
 	return nil
 }

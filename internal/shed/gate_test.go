@@ -52,7 +52,7 @@ func (r *rig) sleep(d time.Duration) bool {
 func (r *rig) try() (pause time.Duration) {
 	ctx, cancel := context.WithTimeout(r.ctx, r.timeout)
 	defer cancel()
-	ticket, err := r.Enter(ctx, 1)
+	ticket, err := r.Enter(ctx, 1, 1)
 	if refusal, ok := errors.AsType[*Refusal](err); ok {
 		if r.refused.Add(1); refusal.RetryAfter < minPause || refusal.RetryAfter > maxPause {
 			r.t.Errorf("a pause of %v", refusal.RetryAfter)
@@ -140,7 +140,7 @@ func TestTheWindowIsSmallOnlyDuringAnOverloadOrWhileKeysAreSlow(t *testing.T) {
 			cancel()
 			var tickets []Ticket
 			for range capacity + 1 {
-				if ticket, err := g.Enter(ended, 1); err == nil {
+				if ticket, err := g.Enter(ended, 1, 1); err == nil {
 					tickets = append(tickets, ticket)
 				}
 			}
@@ -156,10 +156,10 @@ func TestTheWindowIsSmallOnlyDuringAnOverloadOrWhileKeysAreSlow(t *testing.T) {
 		wants("in an overload", minKeys)
 		time.Sleep(calmAfter)
 		wants("afterwards", capacity)
-		slow, _ := g.Enter(t.Context(), 1)
+		slow, _ := g.Enter(t.Context(), 1, 1)
 		store := func() {
 			time.Sleep(maxStep)
-			ticket, _ := g.Enter(t.Context(), 1)
+			ticket, _ := g.Enter(t.Context(), 1, 1)
 			g.Leave(ticket, true)
 		}
 		for range 5 {
@@ -255,14 +255,14 @@ func TestAnOverloadEndsThoughWorkersKeepTheLineLong(t *testing.T) {
 func TestALineThatALimitKeepsShortShowsAnOverloadToo(t *testing.T) {
 	withRig(t, func(r *rig) {
 		r.work(600, maxPause)
-		if err := r.TurnAway(); err != nil {
+		if err := r.TurnAway(1); err != nil {
 			t.Errorf("the first request beyond the limit: %v", err)
 		}
 		for range 50 {
 			time.Sleep(100 * time.Millisecond)
-			_ = r.TurnAway()
+			_ = r.TurnAway(1)
 		}
-		if _, ok := errors.AsType[*Refusal](r.TurnAway()); !ok {
+		if _, ok := errors.AsType[*Refusal](r.TurnAway(1)); !ok {
 			t.Error("a request beyond the limit gets no pause")
 		}
 		r.wants("with requests beyond the limit", 400, true)

@@ -30,7 +30,9 @@ type waiter struct {
 	place  int           // at first; 1 if the line was empty
 	called chan struct{} // closed when the wait is over, after the fields below are set
 
-	late, endsRound bool // for a turn
+	// These are for a turn.
+	turns           int
+	late, endsRound bool
 
 	// These are for the window.
 	joinedAt, deadline time.Time // no deadline is zero

@@ -69,16 +69,16 @@ func (o *overload) refuses(now, joinedAt time.Time) bool {
 // The pause of a refused caller is at least minPause, and at most maxPause.
 const minPause, maxPause = protocol.MinOverloadPause, protocol.MaxOverloadPause
 
-// refuse notes a refusal at a node that stores rate keys a second, and returns the caller's pause.
+// refuse notes the refusal of some keys at a node that stores rate keys a second, and returns the caller's pause.
 //
 // A refusal costs a node about half as much CPU as a create, so callers that all returned after 1 s would leave none for
 // creates. The pause is therefore about the time that the node needs for the keys that it has refused before. If those
 // are 6,000 at 1,000 a second, it is a random time from 5 to 16 s.
-func (o *overload) refuse(now time.Time, rate float64) time.Duration {
+func (o *overload) refuse(now time.Time, keys int, rate float64) time.Duration {
 	if o.lasts(now) {
 		o.refusedAt = now
 	}
-	owed := min(max(o.paidAt.Sub(now), 0)+time.Duration(float64(time.Second)/max(rate, 1)), maxPause/2-minPause)
+	owed := min(max(o.paidAt.Sub(now), 0)+time.Duration(float64(keys)*float64(time.Second)/max(rate, 1)), maxPause/2-minPause)
 	o.paidAt = now.Add(owed)
 	least, most := minPause+owed/2, 2*(minPause+owed)
 	return (least + rand.N(most-least)).Round(time.Second)

@@ -29,10 +29,10 @@ const (
 	slowKey = 4 * maxStep
 )
 
-// Ticket is what a key has from Enter to Leave.
+// Ticket is what a key, or a batch of keys, has from Enter to Leave.
 type Ticket struct {
-	weight    int
-	enteredAt time.Duration
+	keys, weight int
+	enteredAt    time.Duration
 }
 
 func (g *Gate) hasCapacity(now time.Time) bool {
@@ -57,24 +57,24 @@ func (w *window) limit(now time.Time) time.Duration {
 	return max(longWait, first.deadline.Sub(first.joinedAt)/5*4)
 }
 
-func (w *window) issue(weight int) Ticket {
-	w.used, w.keys = w.used+weight, w.keys+1
-	return Ticket{weight, w.line.clock}
+func (w *window) issue(keys, weight int) Ticket {
+	w.used, w.keys = w.used+weight, w.keys+keys
+	return Ticket{keys, weight, w.line.clock}
 }
 
-// Enter waits until a new key may be sent to the leader. Then the caller must Leave. The error is a *Refusal, or that of ctx.
-func (g *Gate) Enter(ctx context.Context, weight int) (Ticket, error) {
+// Enter waits until some new keys may be sent to the leader. Then the caller must Leave. The error is a *Refusal, or that of ctx.
+func (g *Gate) Enter(ctx context.Context, keys, weight int) (Ticket, error) {
 	g.mu.Lock()
 	now, line := time.Now(), &g.window.line
 	if line.Len() == 0 && g.hasCapacity(now) {
 		defer g.mu.Unlock()
-		return g.window.issue(weight), nil
+		return g.window.issue(keys, weight), nil
 	}
 	if line.Len() > 0 && g.overload.refuses(now, line.first().joinedAt) { // so it need not wait to be refused
 		defer g.mu.Unlock()
-		return Ticket{}, g.refuse(now)
+		return Ticket{}, g.refuse(now, keys)
 	}
-	w := &waiter{joinedAt: now, ticket: Ticket{weight: weight}}
+	w := &waiter{joinedAt: now, ticket: Ticket{keys: keys, weight: weight}}
 	w.deadline, _ = ctx.Deadline()
 	place := line.join(w)
 	g.mu.Unlock()
@@ -104,7 +104,7 @@ func (g *Gate) giveUp(place *list.Element, cause error) {
 	g.window.noteLoss(now)
 	line.Remove(place)
 	if w.err = cause; errors.Is(cause, context.DeadlineExceeded) && waited > max(shortWait, now.Sub(w.joinedAt)/2) { // there was a quorum
-		w.err = g.refuse(now)
+		w.err = g.refuse(now, w.ticket.keys)
 	}
 }
 
@@ -120,9 +120,9 @@ func (g *Gate) leave(t Ticket, stored bool) {
 	now, window := time.Now(), &g.window
 	if stored {
 		step := window.line.advance(now)
-		window.rate, window.took = window.rate*(1-step.Seconds())+1, window.line.clock-t.enteredAt
+		window.rate, window.took = window.rate*(1-step.Seconds())+float64(t.keys), window.line.clock-t.enteredAt
 	}
-	window.used, window.keys = window.used-t.weight, window.keys-1
+	window.used, window.keys = window.used-t.weight, window.keys-t.keys
 	for ; window.line.Len() > 0; window.line.call(window.line.Front()) {
 		w, d := window.line.first(), window.line.delay()
 		g.overload.judge(now, d, window.limit(now))
@@ -133,9 +133,9 @@ func (g *Gate) leave(t Ticket, stored bool) {
 			window.noteLoss(now)
 			fallthrough
 		case g.overload.refuses(now, w.joinedAt):
-			w.err = g.refuse(now)
+			w.err = g.refuse(now, w.ticket.keys)
 		case g.hasCapacity(now):
-			w.ticket = window.issue(w.ticket.weight)
+			w.ticket = window.issue(w.ticket.keys, w.ticket.weight)
 		default:
 			return
 		}

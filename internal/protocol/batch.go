@@ -1,0 +1,24 @@
+package protocol
+
+const (
+	// BatchPath takes many creates as JSON Lines, and returns a BatchResult for each.
+	BatchPath, BatchMedia = "/create/batch", "application/jsonl"
+	// These are the limits of one batch.
+	MaxBatchLines, MaxBatchBytes = 1000, 4 << 20
+	// BatchHeader is "true" in a create whose sender could use batches, and in the response of a node that offers them.
+	BatchHeader = "Onced-Batch"
+)
+
+// BatchResult is one line of the response to a batch: what POST /create would have sent for one line of the request.
+type BatchResult struct {
+	Index  int `json:"index"` // of the request's line, from 0
+	Status int `json:"status"`
+	// These stand for ReplayedHeader, TTLHeader, ExpiresHeader, Retry-After and CutOffHeader.
+	Replayed   bool   `json:"replayed"`
+	TTL        int64  `json:"ttl,omitzero"`
+	ExpiresAt  string `json:"expires_at,omitzero"`
+	RetryAfter int64  `json:"retry_after,omitzero"`
+	CutOff     bool   `json:"cut_off,omitzero"`
+	// Body is a string and not a JSON value, so that it keeps its bytes: its line breaks, and each digit of its numbers.
+	Body string `json:"body"`
+}
