@@ -7,7 +7,7 @@ Object.assign(limits, { slotsPerLane: 1, mostInFlight: 1 });
 const onced = new Onced({ nodes: [process.argv[2]] });
 
 const [numbers, ended] = [[...Array(8).keys()], []];
-await Promise.all(numbers.map(async (n) => ended.push((await onced.createResource(n)).data)));
+await Promise.all(numbers.map((n) => onced.deleteResource(`turn-${n}`).then(() => ended.push(n))));
 assert.deepEqual(ended, numbers);
 
 assert.deepEqual(await Promise.all(numbers.map((n) => onced.once(`node-outer-${n}`, () => onced.once(`node-inner-${n}`, () => n)))), numbers);

@@ -6,4 +6,4 @@ export type { Config } from "./config.js";
 export { Cancelled, Completed, DuplicateResource, InProgress, KeyReused, NotFound, NothingDone, OncedError, OutcomeUnknown, ResourceGone, ResponseNotKept, SameRequest, Unavailable } from "./errors.js";
 export { type Answer, type Booked, isFirstCharge, Ledger, type Work } from "./ledger.js";
 export { type Attempt, type CancelOptions, type Claim, Onced, type Options } from "./once.js";
-export type { Created, CreateOptions, DeleteOptions, IterateOptions, ListOptions, Resource, ResourcePage } from "./resources.js";
+export type { Create, Created, CreateOptions, CreateOutcome, DeleteOptions, IterateOptions, ListOptions, Resource, ResourcePage } from "./resources.js";

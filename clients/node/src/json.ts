@@ -12,6 +12,11 @@ export function parse(text: string): any {
 
 /** Like `JSON.stringify`, but writes a bigint as an integer. */
 export function stringify(whole: unknown): string {
+  try {
+    if (!("toJSON" in BigInt.prototype)) return JSON.stringify(whole); // a replacer is several times slower
+  } catch {
+    // It has a bigint.
+  }
   return JSON.stringify(whole, function (this: Record<string, unknown>, name: string, value: unknown) {
     const given = this[name]; // `value` is the result of toJSON, which some programs add to BigInt
     return typeof given === "bigint" ? JSON.rawJSON(String(given)) : value;

@@ -7,6 +7,8 @@
 //     0 ms   1,000 creates begin: 64 are sent, and get no response
 //    50 ms   they are overdue, and the next 64 are sent
 //   350 ms   512 are in flight, and the others wait for one to end. A renewal still has its 64 slots
+//
+// A create that joins a batch frees its slot, since batches have limits of their own (batch.ts).
 
 import { performance as eventLoop } from "node:perf_hooks"; // fake timers replace the global one
 
@@ -29,7 +31,8 @@ export type Kind = "resource" | "claim" | "wait" | "renewal" | "outcome";
 
 export interface Slot {
   takenAt: number;
-  free(): void;
+  /** `unused` says that the call has sent nothing in this slot, so its duration tells nothing. */
+  free(unused?: boolean): void;
 }
 
 /**
@@ -80,7 +83,6 @@ class Lane {
 
   noteEnded(bodySize: number, took: number): void {
     this.slowest = Math.max(took, (this.slowest * 15) / 16);
-    this.bytesInFlight -= bodySize;
     if (bodySize > largeBody && took < 1_000) this.#fastUploads.push({ endedAt: performance.now(), size: bodySize });
     if (this.#fastUploads.length > limits.mostInFlight) this.#fastUploads.shift();
   }
@@ -136,9 +138,10 @@ export class Slots {
   }
 
   #occupy(lane: Lane, bodySize: number): Slot {
-    const free = () => {
+    const free = (unused = false) => {
       lane.recent.delete(slot);
-      lane.noteEnded(bodySize, performance.now() - slot.takenAt);
+      if (!unused) lane.noteEnded(bodySize, performance.now() - slot.takenAt);
+      lane.bytesInFlight -= bodySize;
       lane.inFlight--;
       this.#inFlight--;
       this.#admit();
