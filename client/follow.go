@@ -7,7 +7,6 @@ import (
 	"errors"
 	"iter"
 	"net/http"
-	"net/url"
 	"time"
 
 	"github.com/onced/onced/internal/holder"
@@ -73,6 +72,7 @@ type follower struct {
 	at     int    // the index of the node to ask
 	after  string // the cursor
 	closes bool   // as in request, for the next one
+	size   pageSize
 }
 
 // nextPage goes round the nodes until one sends a page, which may be empty. It pauses after each round.
@@ -82,11 +82,16 @@ func (f *follower) nextPage(ctx context.Context) (*ResourcePage, error) {
 		outage, retryAfter := false, protocol.MaxOverloadPause
 		for range f.nodes {
 			n := f.nodes[f.at]
+			began := time.Now()
 			page, failed := f.ask(ctx, n)
+			if failed != nil && f.size.shrink() && errors.Is(failed, errOversized) {
+				page, failed = f.ask(ctx, n)
+			}
 			switch {
 			case ctx.Err() != nil:
 				return nil, ctx.Err()
 			case failed == nil:
+				f.size.adapt(page, time.Since(began), f.c.nodeTimeout)
 				return page, nil
 			case failed.fromOnced && !failed.Retryable: // every node would say so
 				return nil, failed
@@ -126,10 +131,8 @@ func (f *follower) ask(ctx context.Context, n *node) (*ResourcePage, *Error) {
 	if len(f.nodes) > 1 {
 		defer time.AfterFunc(followProbe, func() { c.watch(watched, n, followProbe, giveUp) }).Stop()
 	}
-	q := &request{method: http.MethodGet, path: "/resources", wait: followWait, follows: true, closes: f.closes}
-	if f.after != "" {
-		q.query = url.Values{"after": {f.after}}
-	}
+	q := &request{method: http.MethodGet, path: "/resources", wait: followWait, slotless: true, closes: f.closes}
+	q.query = ListResourcesOptions{Limit: f.size.limit, After: f.after}.query()
 	response, failed := c.sendAuthorized(watched, n, q)
 	f.closes = false
 	if failed != nil {

@@ -80,8 +80,8 @@ func (c *Client) overloadPause(retryAfter, left time.Duration, waited bool) time
 }
 
 // The code below limits the calls that a client has in flight, so that a burst does not use up the
-// process's files. A create on a link needs no slot, and neither does a follower or a call through an HTTPClient.
-// A create that had to queue keeps its slot even on a link. Otherwise a burst would keep the links
+// process's files. A create in a batch needs no slot, and neither does a follower or a call through an HTTPClient.
+// A create that had to queue keeps its slot even in a batch. Otherwise a burst would keep the batches
 // full, and renewals would wait at the leader behind 3,000 creates.
 //
 // Each kind of call queues in a lane of its own, so a renewal never waits behind a create. A call
@@ -215,10 +215,10 @@ func (s *slots) take(ctx context.Context, l lane, bodySize int64) (free func()) 
 	}
 }
 
-// errNeedsSlot ends a try that has sent nothing, as it has neither a slot nor capacity on a link.
+// errNeedsSlot ends a try that has sent nothing, as it has neither a slot nor a place in a batch.
 var errNeedsSlot = new(Error)
 
-func (c *Client) lacksSlot(q *request) bool { return c.ownsConnections && q.free == nil && !q.follows }
+func (c *Client) lacksSlot(q *request) bool { return c.ownsConnections && q.free == nil && !q.slotless }
 
 // admit waits for a slot for q. It returns false if none is free in time. ctx must have a deadline.
 func (c *Client) admit(ctx context.Context, q *request) bool {

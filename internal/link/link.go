@@ -1,4 +1,4 @@
-// Package link lets a gateway or the Go library send many commands to a node over one connection.
+// Package link lets a gateway send many commands to a node over one connection.
 // With an HTTP request for each command, the overhead costs more than the work of a replay. On a
 // link, the commands of 64 concurrent requests share a few writes, and so do their responses.
 //
@@ -18,9 +18,6 @@
 //
 // A link is never needed. If there is none, or it does not take a command, the gateway sends an HTTP
 // request.
-//
-// Package client takes the gateway's part in the same way: it upgrades GET /create, and each of its
-// commands is a POST /create.
 package link
 
 import (
@@ -32,10 +29,6 @@ import (
 
 // Protocol is the value of the header Upgrade, and the Proto of each request that a link carries.
 const Protocol = "onced-link/1"
-
-// OfferHeader has the value Protocol. In a create, it asks whether the node would accept a link. In the
-// response, it says yes.
-const OfferHeader = "Onced-Link"
 
 const (
 	kindCommand  frames.Kind = 1 // from the gateway: an encoded Request

@@ -1,5 +1,7 @@
 package protocol
 
+import "net/http"
+
 const (
 	// BatchPath takes many creates as JSON Lines, and returns a BatchResult for each.
 	BatchPath, BatchMedia = "/create/batch", "application/jsonl"
@@ -21,4 +23,13 @@ type BatchResult struct {
 	CutOff     bool   `json:"cut_off,omitzero"`
 	// Body is a string and not a JSON value, so that it keeps its bytes: its line breaks, and each digit of its numbers.
 	Body string `json:"body"`
+}
+
+// OwnTransport marks the transport of one of onced's own commands. Package client treats it like its default
+// one, and sends batches through it. Any other program's transport must see each create as a request.
+type OwnTransport struct{ http.RoundTripper }
+
+// CloseIdleConnections passes on the call of an http.Client.
+func (t OwnTransport) CloseIdleConnections() {
+	(&http.Client{Transport: t.RoundTripper}).CloseIdleConnections()
 }

@@ -1,0 +1,262 @@
+package client
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"encoding/json/v2"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"runtime"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/onced/onced/internal/protocol"
+)
+
+// This file lets the overlapping creates for a node share a request, a batch. It is only another way to make one try at one
+// node: each call keeps its own deadline, error and retries.
+//
+//	a create overlaps another     its request has protocol.BatchHeader
+//	its response has it too       later creates for that node queue, and leave together as soon as a batch may
+//	a batch gets no response      creates are sent singly, until the node makes its offer again
+//	a batch is refused, as by 404 likewise, for at least 30 s
+//
+// So a node of 0.19.0, or a program's test server, sees nothing but creates.
+
+const (
+	// A batch leaves when fewer than youngBatches are in flight that are younger than youngFor. So creates gather while
+	// the node commits, but none waits long behind a batch that hangs, or travels far.
+	youngBatches, youngFor = 2, 20 * time.Millisecond
+	maxBatches             = 64 // in flight at a node
+	// These limit one batch. A create that is longer than maxLine is sent alone, as it would delay the others.
+	batchLines, batchBytes, maxLine = 256, 256 << 10, 32 << 10
+	// These limit the creates that a batcher holds. Others wait for a slot (overload.go), before their try's time runs.
+	maxHeld, maxHeldBytes = 1024, 512 << 10
+	refusedPause          = 30 * time.Second
+)
+
+// batcher has the creates for one node.
+type batcher struct {
+	mu              sync.Mutex
+	offered         bool
+	pausedUntil     time.Time // it accepts no offer until then
+	queue           []*line
+	held, heldBytes int  // of the creates that are queued or in flight
+	young, inFlight int  // batches
+	gathering       bool // a batch is about to take the queue
+}
+
+// line is one try of a create in a batcher. The batcher's mutex guards it until done is closed.
+type line struct {
+	body  []byte
+	token string
+	batch *batch // nil while it is queued
+	ended bool   // it has its result, or its call has left
+
+	done     chan struct{}
+	response *nodeResponse // both this and failed are nil if the create must be sent singly
+	failed   *Error
+	cutOff   bool
+}
+
+type batch struct {
+	lines     []*line
+	waiting   int  // lines that have not ended
+	abandoned bool // a call has left without its result, which may never come
+	abort     context.CancelFunc
+}
+
+func (b *batcher) isOffered() bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.offered
+}
+
+func (b *batcher) acceptOffer() {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.offered = !time.Now().Before(b.pausedUntil)
+}
+
+// sendInBatch makes one try of a create at n. It returns nil, nil if the create must be sent singly.
+func (c *Client) sendInBatch(ctx context.Context, n *node, q *request, token string) (*nodeResponse, *Error) {
+	b := &n.batcher
+	b.mu.Lock()
+	if !b.offered || len(q.body) > maxLine || b.held >= maxHeld || b.heldBytes >= maxHeldBytes {
+		b.mu.Unlock()
+		return nil, nil
+	}
+	l := &line{body: q.body, token: token, done: make(chan struct{})}
+	b.queue, b.held, b.heldBytes = append(b.queue, l), b.held+1, b.heldBytes+len(l.body)
+	c.startBatch(n)
+	b.mu.Unlock()
+
+	select {
+	case <-l.done:
+	case <-ctx.Done():
+		b.mu.Lock()
+		if l.batch != nil && !l.ended {
+			l.batch.abandoned = true
+		}
+		b.end(l, nil, noResponse("a node did not respond", context.Cause(ctx), l.batch != nil))
+		b.mu.Unlock()
+	}
+	q.cutOff = l.cutOff
+	return l.response, l.failed
+}
+
+// end gives l its result, unless it has one. The mutex must be held.
+func (b *batcher) end(l *line, response *nodeResponse, failed *Error) {
+	if l.ended {
+		return
+	}
+	l.ended, l.response, l.failed = true, response, failed
+	b.held, b.heldBytes = b.held-1, b.heldBytes-len(l.body)
+	if l.batch != nil {
+		if l.batch.waiting--; l.batch.waiting == 0 && l.batch.abandoned {
+			l.batch.abort()
+		}
+	}
+	close(l.done)
+}
+
+// startBatch begins to send the queue, if a batch may leave. The mutex must be held.
+func (c *Client) startBatch(n *node) {
+	if b := &n.batcher; len(b.queue) > 0 && !b.gathering && b.young < youngBatches && b.inFlight < maxBatches {
+		b.gathering, b.young, b.inFlight = true, b.young+1, b.inFlight+1
+		go c.runBatch(n)
+	}
+}
+
+func (c *Client) runBatch(n *node) {
+	runtime.Gosched() // callers that have just got their results are about to bring their next creates
+	b := &n.batcher
+	release := func(count *int) {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		*count--
+		c.startBatch(n)
+	}
+	defer release(&b.inFlight)
+	age := sync.OnceFunc(func() { release(&b.young) })
+	defer age()
+	defer time.AfterFunc(youngFor, age).Stop()
+
+	ctx, abort := context.WithCancel(context.Background())
+	defer abort()
+	next := &batch{abort: abort}
+	b.mu.Lock()
+	size := b.fill(next)
+	c.startBatch(n)
+	b.mu.Unlock()
+	if len(next.lines) > 0 {
+		c.sendBatch(ctx, n, next, size)
+	}
+}
+
+// fill moves the oldest creates from the queue to next, and returns the size of its body. The mutex must be held.
+func (b *batcher) fill(next *batch) (size int) {
+	for b.gathering = false; len(b.queue) > 0; b.queue = b.queue[1:] {
+		l := b.queue[0]
+		if len(next.lines) > 0 && (len(next.lines) == batchLines || size >= batchBytes || l.token != next.lines[0].token) {
+			return size
+		}
+		if !l.ended {
+			l.batch, size = next, size+len(l.body)+1
+			next.lines, next.waiting = append(next.lines, l), next.waiting+1
+		}
+	}
+	b.queue = nil
+	return size
+}
+
+// sendBatch ends every line of a batch.
+func (c *Client) sendBatch(ctx context.Context, n *node, sent *batch, size int) {
+	b := &n.batcher
+	q := &request{method: http.MethodPost, path: protocol.BatchPath, body: make([]byte, 0, size), slotless: true}
+	for _, l := range sent.lines {
+		q.body = append(append(q.body, l.body...), '\n')
+	}
+	q.readResults = func(_ *node, body io.Reader) *Error {
+		return c.readResults(body, len(sent.lines), func(result *protocol.BatchResult) {
+			response, failed := c.responseOfLine(result)
+			b.mu.Lock()
+			defer b.mu.Unlock()
+			if l := sent.lines[result.Index]; !l.ended {
+				l.cutOff = q.cutOff || result.CutOff
+				b.end(l, response, failed)
+			}
+		})
+	}
+	_, failed := c.send(ctx, n, q, sent.lines[0].token)
+	if failed == nil {
+		return
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	refused := failed.Status != 0 && failed.Status != http.StatusTooManyRequests && failed.Status < http.StatusInternalServerError
+	for _, l := range sent.lines {
+		if refused {
+			b.end(l, nil, nil)
+		} else if !l.ended {
+			l.cutOff = q.cutOff
+			b.end(l, nil, failed.clone())
+		}
+	}
+	if refused && failed.Status != http.StatusUnauthorized {
+		b.pausedUntil = time.Now().Add(refusedPause)
+	}
+	if refused || failed.Status == 0 { // a single create knows how to replace a token or a dead connection
+		b.offered = false
+		for _, l := range b.queue {
+			b.end(l, nil, nil)
+		}
+		b.queue = nil
+	}
+}
+
+// readResults passes on each line of the response to a batch of so many creates. It fails unless each create has got one.
+func (c *Client) readResults(body io.Reader, creates int, each func(*protocol.BatchResult)) *Error {
+	lines, seen, missing := bufio.NewScanner(body), make([]bool, creates), creates
+	lines.Buffer(make([]byte, 16<<10), 2*int(min(max(c.maxResponse, 32<<20), 512<<20))+maxProblem) // quoting doubles a body at most
+	for lines.Scan() {
+		var result protocol.BatchResult
+		err := json.Unmarshal(lines.Bytes(), &result)
+		if err == nil && (result.Index < 0 || result.Index >= creates || seen[result.Index] || result.Status < http.StatusOK) {
+			err = fmt.Errorf("it has an unexpected line with the index %d", result.Index)
+		}
+		if err != nil { // a connection that breaks leaves half a line
+			return noResponse("the response is incomplete", cmp.Or(lines.Err(), err), mayHaveHadEffect)
+		}
+		seen[result.Index], missing = true, missing-1
+		each(&result)
+	}
+	if missing > 0 {
+		return noResponse("the response is incomplete", cmp.Or(lines.Err(), errors.New("it lacks a line")), mayHaveHadEffect)
+	}
+	return nil
+}
+
+// responseOfLine returns what the create of a line would have got alone.
+func (c *Client) responseOfLine(result *protocol.BatchResult) (*nodeResponse, *Error) {
+	var header http.Header
+	if result.Replayed || result.ExpiresAt != "" || result.RetryAfter > 0 {
+		header = http.Header{protocol.ExpiresHeader: {result.ExpiresAt}, "Retry-After": {strconv.FormatInt(result.RetryAfter, 10)}}
+	}
+	if result.Replayed {
+		header[protocol.ReplayedHeader] = []string{"true"}
+	}
+	return c.responseOf(result.Status, header, []byte(result.Body))
+}
+
+// clone returns e for one of several calls, each of which may change it.
+func (e *Error) clone() *Error {
+	own := *e
+	own.causes = slices.Clone(e.causes)
+	return &own
+}
