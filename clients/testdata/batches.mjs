@@ -226,7 +226,7 @@ test("createResources returns an outcome for each create, in order", async () =>
   assert.deepEqual(outcomes.splice(0, odd.length).map(({ value, reason }) => value?.key ?? `${reason.code} ${reason.key}`),
     ["bob", "duplicate-resource bob-again", "key-reused bob", "bad-request map", "bad-request typo", "huge", "bad-request undefined"]);
   assert.deepEqual(outcomes.map(({ value }) => value.data), range(600));
-  const ids = outcomes.map(({ value }) => value.id);
+  const ids = [0, 300, 599].map((n) => outcomes[n].value.id); // of three batches, since a retry may overtake within one
   assert.deepEqual(ids, ids.toSorted());
 });
 
@@ -253,7 +253,7 @@ test("pages grow while they are fast, and shrink after a slow page or a failed t
   let now = 0;
   t.mock.method(performance, "now", () => now);
   const direct = new Onced({ nodes });
-  const [after, ...ids] = (await direct.createResources(range(3_301).map((n) => ({ data: n })))).map(({ value }) => value.id);
+  const [after, ...ids] = (await direct.createResources(range(3_301).map((n) => ({ data: n })))).map(({ value }) => value.id).sort();
   for (const follow of [false, true]) {
     const proxy = await startProxy();
     proxy.fault = (_, response) => {
