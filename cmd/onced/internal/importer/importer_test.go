@@ -16,7 +16,7 @@ import (
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/client"
 	"github.com/onced/onced/cluster"
-	"github.com/onced/onced/internal/link"
+	"github.com/onced/onced/internal/protocol"
 	"github.com/onced/onced/internal/tests/inprocess"
 	"github.com/onced/onced/internal/tests/virtual"
 )
@@ -26,11 +26,11 @@ const ttl = 20 * time.Second
 // rig is an import into a real node with --unique email.
 type rig struct {
 	Import
-	t           *testing.T
-	server      *httptest.Server
-	wantedALink atomic.Bool
-	outcomes    []Outcome // of the last run
-	said        string    // its messages and its error
+	t        *testing.T
+	server   *httptest.Server
+	batches  atomic.Int64
+	outcomes []Outcome // of the last run
+	said     string    // its messages and its error
 }
 
 func withRig(t *testing.T, test func(*testing.T, *rig), change ...func(*cluster.Config)) {
@@ -43,8 +43,8 @@ func withRig(t *testing.T, test func(*testing.T, *rig), change ...func(*cluster.
 		node := api.New(api.Config{Cluster: inprocess.Start(t, configs)[0], TTL: ttl, MaxBody: 1 << 10})
 		r := &rig{t: t}
 		r.server = virtual.NewServer(t, http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
-			if req.Header.Get(link.OfferHeader) != "" {
-				r.wantedALink.Store(true)
+			if req.URL.Path == protocol.BatchPath {
+				r.batches.Add(1)
 			}
 			time.Sleep(time.Duration(1000-min(req.ContentLength, 1000)) * time.Microsecond) // longer records overtake
 			node.ServeHTTP(w, req)
@@ -96,7 +96,7 @@ func TestASecondRunReportsTheSameIDsInOrder(t *testing.T) {
 		r.Format = Export
 		r.run(true, "Format: export", lines(export[:20]...))
 		first := r.outcomes
-		r.run(true, "128 created, 20 already imported, 0 duplicate, 0 failed", lines(export...))
+		r.run(true, "512 created, 20 already imported, 0 duplicate, 0 failed", lines(export...))
 		for i := range export {
 			o := r.outcomes[i]
 			stored, err := r.Cluster.own.small.GetResource(t.Context(), o.ID)
@@ -104,8 +104,34 @@ func TestASecondRunReportsTheSameIDsInOrder(t *testing.T) {
 				t.Fatalf("outcome %d is %+v, with %s, %v", i, o, stored, err)
 			}
 		}
-		if !r.wantedALink.Load() {
-			t.Error("the import asked for no link")
+		if r.batches.Load() == 0 {
+			t.Error("the import sent no batch")
+		}
+	})
+}
+
+func TestTheBatchesOfAnExportKeepItsNamespacesApart(t *testing.T) {
+	withRig(t, func(t *testing.T, r *rig) {
+		namespaces := []string{"a", "b"}
+		var export []string
+		for i := range 3 * Callers {
+			export = append(export, fmt.Sprintf(`{"id":"%d","namespace":%q,"data":%[2]q}`, i/2, namespaces[i%2]))
+		}
+		r.Format = Export
+		r.run(true, fmt.Sprint(len(export), " created"), lines(export...))
+		for _, namespace := range namespaces {
+			res, err := (&http.Client{Transport: virtual.Transport(t)}).Get(r.server.URL + "/resources?limit=1000&namespace=" + namespace)
+			if err != nil {
+				t.Fatal(err)
+			}
+			page, err := io.ReadAll(res.Body)
+			res.Body.Close()
+			if own := strings.Count(string(page), `"data":"`+namespace+`"`); err != nil || own != len(export)/2 {
+				t.Errorf("%s has %d of its %d records: %v", namespace, own, len(export)/2, err)
+			}
+		}
+		if r.batches.Load() == 0 {
+			t.Error("the import sent no batch")
 		}
 	})
 }
