@@ -47,7 +47,7 @@ var mayImport = map[string]struct{ code, tests string }{
 	"fsm":            {code: "internal/limits internal/yield"},
 
 	// Users' programs link all that client imports.
-	"client":   {code: "internal/dnscache internal/holder internal/input internal/limits internal/link internal/protocol", tests: "api api/respond cluster internal"},
+	"client":   {code: "internal/dnscache internal/holder internal/input internal/limits internal/protocol", tests: "api api/respond cluster internal"},
 	"clients":  {code: "client internal"},
 	"examples": {code: "client", tests: "gateway/settlecheck"},
 	"tools":    {code: "gateway gateway/config gateway/remote api api/respond cluster cluster/status fsm client internal internal/tests"},

@@ -9,7 +9,6 @@ import (
 	"testing"
 
 	onced "github.com/onced/onced/client"
-	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // accessLines counts the lines of the access log, by a text such as "api /create key-reused other-api".
@@ -24,7 +23,7 @@ func accessLines(log string) map[string]int {
 	return counts
 }
 
-func TestANodeLogsEachRequestAtItsAPIOverALinkAndAtItsGateway(t *testing.T) {
+func TestANodeLogsEachCreateAtItsAPIAndAtItsGateway(t *testing.T) {
 	t.Parallel()
 	gateway := plainClient{addr: freeAddr(t)}
 	nodes := startProcesses(t, 1, "--access-log", "--log-format", "json", "--log-level", "error", "--gateway-addr", gateway.addr, "--upstream", newCountingUpstream(t).url, withGuests)
@@ -33,9 +32,9 @@ func TestANodeLogsEachRequestAtItsAPIOverALinkAndAtItsGateway(t *testing.T) {
 	orFatal(t, err)
 	defer c.CloseIdleConnections()
 	creates := 0
-	createSome := func() {
+	for range 3 { // the first round gets the offer of batches
 		var all sync.WaitGroup
-		for range 8 { // the library asks for a link only if creates overlap
+		for range 8 {
 			creates++
 			all.Go(func() {
 				if _, err := c.CreateResource(t.Context(), "private", onced.CreateOptions{}); err != nil {
@@ -45,11 +44,10 @@ func TestANodeLogsEachRequestAtItsAPIOverALinkAndAtItsGateway(t *testing.T) {
 		}
 		all.Wait()
 	}
-	eventually.True(t, "a link", func() bool {
-		createSome()
-		return accessLines(node.Log.String())["api /create ok"] > 0 // the upgrade
-	})
-	createSome()
+	for _, o := range c.CreateResources(t.Context(), []onced.Create{{Data: "private"}, {Data: "private"}}) {
+		orFatal(t, o.Err)
+		creates++
+	}
 	for i, data := range []string{"private", "private", "other"} {
 		if _, err := c.CreateResource(t.Context(), data, onced.CreateOptions{Key: "private"}); errors.Is(err, onced.ErrKeyReused) != (i == 2) {
 			t.Errorf("create %d: %v", i+1, err)
@@ -60,7 +58,7 @@ func TestANodeLogsEachRequestAtItsAPIOverALinkAndAtItsGateway(t *testing.T) {
 	nodes.terminate(0)
 
 	want := map[string]int{
-		"api /create ok": 1, "api /create first": creates + 1, "api /create replayed": 1, "api /create key-reused other-fingerprint": 1,
+		"api /create first": creates + 1, "api /create replayed": 1, "api /create key-reused other-fingerprint": 1,
 		"gateway default first": 1, "gateway default reused other-fingerprint": 1,
 	}
 	if got := accessLines(node.Log.String()); !maps.Equal(got, want) {

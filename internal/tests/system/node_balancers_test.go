@@ -170,7 +170,8 @@ func TestALoadBalancerRepeatsOnlySafeCallsOfTheAPI(t *testing.T) {
 		var requests atomic.Int64
 		c := plainClient{addr: balance(t, []string{dying(t, true, &requests), dying(t, true, &requests), dying(t, true, &requests)}, "")}
 		for call, safe := range map[string]bool{
-			"POST /create": true, "POST /create?namespace=a": true, "GET /resources/1": true, "DELETE /resources/1": true,
+			"POST /create": true, "POST /create?namespace=a": true, "POST /create/batch": true, "POST /create/batch?namespace=a": true,
+			"GET /resources/1": true, "DELETE /resources/1": true,
 			"POST /v1/keys/a%2Fb/claim": true, "POST /v1/keys/k/renew": true, "POST /v1/keys/k/complete": true,
 			"POST /v1/keys/k/release": true, "POST /v1/keys/k/fail": true, "POST /v1/keys/k/cancel": true,
 			"GET /v1/keys": true, "GET /v1/backup": true,
@@ -216,7 +217,7 @@ func TestALoadBalancerTakesASafeCallPastAHungNode(t *testing.T) {
 			c := plainClient{addr: freeAddr(t)}
 			balance(t, c.addr, node.Listener.Addr().String())
 			for _, call := range []string{
-				"POST /create", "POST /create?namespace=a", "GET /resources", "GET /resources/1", "DELETE /resources/1", "GET /v1/keys/k",
+				"POST /create", "POST /create?namespace=a", "POST /create/batch", "GET /resources", "GET /resources/1", "DELETE /resources/1", "GET /v1/keys/k",
 				"POST /v1/keys/a%2Fb/claim", "POST /v1/keys/k/renew", "POST /v1/keys/k/complete", "POST /v1/keys/k/cancel",
 			} {
 				c.expect(t, 200, call, "")

@@ -63,10 +63,11 @@ func TestALoadBalancerPassesOnTheRefusalOfAnOverloadedNode(t *testing.T) {
 		addr := balance(t, []string{a.addr, b.addr, c.addr}, "")
 		for range 3 {
 			wantsPause(t, "http://"+addr+"/create", "overloaded")
+			wantsPause(t, "http://"+addr+"/create/batch", "overloaded")
 			wantsPause(t, "http://"+addr+"/v1/keys/k/claim", "overloaded")
 		}
-		if n := a.requests.Load() + b.requests.Load() + c.requests.Load(); n != 6 {
-			t.Errorf("6 calls were sent %d times", n)
+		if n := a.requests.Load() + b.requests.Load() + c.requests.Load(); n != 9 {
+			t.Errorf("9 calls were sent %d times", n)
 		}
 	})
 }
