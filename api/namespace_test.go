@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/onced/onced/fsm"
+	"github.com/onced/onced/internal/protocol"
 )
 
 // gatewayNamespace is a namespace as a gateway creates them.
@@ -77,6 +78,10 @@ func TestANamespaceIsTakenWhereOperatorsNeedItAndIsChecked(t *testing.T) {
 		body, takes := calls[call]
 		t.Run(method+" "+path, func(t *testing.T) {
 			s.t = t
+			if path == protocol.BatchPath { // TestEachLineBehavesAsItWouldAlone names namespaces
+				s.sendBatch("?namespace=%00").wantsProblem(400, "bad-request")
+				return
+			}
 			if !takes {
 				s.send(method, path+"?namespace=default", `{}`).wantsProblem(400, "bad-request")
 				return

@@ -40,7 +40,7 @@ func TestEveryCallIsRefusedAlike(t *testing.T) {
 			s.t = t
 			s.send(name, path, "", "Sec-Fetch-Site", "cross-site").wantsProblem(403, "forbidden")
 			s.send(name, path+"?no-such=1", "").wantsProblem(400, "bad-request")
-			if name == http.MethodPost && path != "/v1/commands" { // it does not accept JSON
+			if name == http.MethodPost && path != "/v1/commands" && path != protocol.BatchPath { // they take no JSON object
 				s.send(name, path, tooLong).wantsProblem(413, "too-large")
 				s.send(name, path, `{}`, "Content-Type", "text/plain").wantsProblem(415, "unsupported-media-type")
 				s.send(name, path, `{"no-such":1}`).wantsProblem(400, "bad-request")

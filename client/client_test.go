@@ -13,7 +13,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/onced/onced/client"
@@ -168,35 +167,6 @@ func TestOnlyTLSKeepsTheAddressOfANameThatIsGone(t *testing.T) {
 				}
 				time.Sleep(time.Second) // the look-up ends
 			}
-		}
-	})
-}
-
-func TestCancelledCreatesKeepALinkThatWorks(t *testing.T) {
-	virtual.Test(t, func(t *testing.T) {
-		r := startRelay(t, nodeOf(t))
-		c := overLink.dial(t, []string{r.url})
-		r.deliver.Store(new(func() bool { time.Sleep(100 * time.Millisecond); return true }))
-		keepsLink := func(cause error) bool {
-			ctx, cancel := context.WithCancelCause(c.ctx)
-			time.AfterFunc(10*time.Millisecond, func() { cancel(cause) })
-			_, err := c.c.CreateResource(ctx, 1, client.CreateOptions{})
-			c.refused("a cancelled create", err, client.ErrUnavailable)
-			_, open := c.c.Links()
-			return open
-		}
-		if !keepsLink(nil) {
-			t.Fatal("a cancellation has closed the link")
-		}
-		go func() { _, _ = c.c.CreateResource(c.ctx, 1, client.CreateOptions{}) }()
-		if synctest.Wait(); !keepsLink(errors.New("another task of the group failed")) {
-			t.Fatal("a cancellation with a cause has closed the link for another caller")
-		}
-		if time.Sleep(2 * time.Second); !keepsLink(nil) {
-			t.Fatal("cancellations count although the link has responded since")
-		}
-		if time.Sleep(2 * time.Second); keepsLink(nil) {
-			t.Error("the link is kept although no caller gets a response")
 		}
 	})
 }

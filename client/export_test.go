@@ -50,18 +50,15 @@ func (c *Client) BeginAtFirstNode() {
 // NeverPause makes a call end where it would pause before another try.
 func (c *Client) NeverPause() { c.jitter = func() float64 { return 1e9 } }
 
-// SetLinkIdle replaces linkIdle. Call it before the first call.
-func (c *Client) SetLinkIdle(d time.Duration) { c.linkIdle = d }
+// Overlap makes every create count as one that overlaps another.
+func (c *Client) Overlap() { c.creating.Add(1) }
 
-// Links returns how many nodes have offered a link that is not retired, and whether all have an open one.
-func (c *Client) Links() (offered int, allOpen bool) {
-	allOpen = true
+// Offers returns how many nodes get batches, and whether all do.
+func (c *Client) Offers() (offered int, all bool) {
 	for _, n := range c.nodes {
-		l := n.link.Load()
-		if l != nil {
+		if n.batcher.isOffered() {
 			offered++
 		}
-		allOpen = allOpen && l != nil && l.open.Load() != nil && !l.open.Load().Retired()
 	}
-	return offered, allOpen
+	return offered, offered == len(c.nodes)
 }

@@ -9,7 +9,6 @@ import (
 	"github.com/onced/onced/api"
 	"github.com/onced/onced/api/respond"
 	"github.com/onced/onced/client"
-	"github.com/onced/onced/internal/link"
 	"github.com/onced/onced/internal/tests/inprocess"
 	"github.com/onced/onced/internal/tests/virtual"
 )
@@ -31,7 +30,7 @@ func startNodes(t *testing.T, n int, cfg api.Config, unique ...string) (nodes []
 		nodeConfig.HTTPAddr, nodeConfig.Unique = l.Addr().String(), unique
 		node := inprocess.Open(t, nodeConfig)
 		cfg.Cluster, cfg.Log = node, nodeConfig.Log
-		server := link.NewServer(api.NewHTTPServer(respond.WithFailover(api.New(cfg), node.CutOff)))
+		server := api.NewHTTPServer(respond.WithFailover(api.New(cfg), node.CutOff))
 		go func() { _ = server.Serve(l) }()
 		kill := sync.OnceFunc(func() {
 			server.Close()

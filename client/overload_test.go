@@ -519,22 +519,22 @@ func TestQueuedCallsAvoidANodeThatHasFailedMeanwhile(t *testing.T) {
 	})
 }
 
-func TestALinkAndAnHTTPClientNeedNoSlot(t *testing.T) {
+func TestABatchAndAnHTTPClientNeedNoSlot(t *testing.T) {
 	onBothPaths(t, inVirtualTime(func(t *testing.T, p createPath) {
 		c := p.dial(t, []string{nodeOf(t)})
 		c.c.SetSlots(0, 0)
 		c.burst()
 		_, err := c.c.CreateResource(c.ctx, strings.Repeat("x", 33<<10), client.CreateOptions{})
-		if errors.Is(err, client.ErrUnavailable) != (p == overLink) {
-			t.Errorf("a create that is too long for a link: %v", err)
+		if errors.Is(err, client.ErrUnavailable) != (p == inBatches) {
+			t.Errorf("a create that is too long for a batch: %v", err)
 		}
 	}))
 }
 
-func TestACreateThatQueuesAfterItsLinkBrokeIsAmbiguous(t *testing.T) {
+func TestACreateThatQueuesAfterItsBatchBrokeIsAmbiguous(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		r := startRelay(t, nodeOf(t))
-		c := overLink.dial(t, []string{r.url})
+		c := inBatches.dial(t, []string{r.url})
 		c.c.SetSlots(0, 0)
 		r.deliver.Store(new(func() bool { return false }))
 		ctx, cancel := context.WithTimeout(c.ctx, time.Second)

@@ -12,7 +12,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/onced/onced/client"
 	"github.com/onced/onced/internal/tests/eventually"
@@ -22,11 +21,11 @@ import (
 // createPath is how creates reach a node.
 type createPath string
 
-const overHTTP, overLink createPath = "HTTP", "link"
+const overHTTP, inBatches createPath = "alone", "in batches"
 
 func onBothPaths(t *testing.T, test func(*testing.T, createPath)) {
 	t.Parallel()
-	for _, p := range []createPath{overHTTP, overLink} {
+	for _, p := range []createPath{overHTTP, inBatches} {
 		t.Run(string(p), func(t *testing.T) {
 			t.Parallel()
 			test(t, p)
@@ -50,20 +49,20 @@ func (p createPath) dial(t *testing.T, urls []string, change ...func(*client.Con
 		})
 	}
 	c := &caller{t, patient(t), dial(t, urls, change...)}
-	c.c.SetLinkIdle(time.Hour)
+	c.c.Overlap()
 	p.prepare(c)
 	return c
 }
 
-// prepare opens the links, if p has any, as a program does: by concurrent creates. It leaves no resource.
+// prepare gets the offers, if p needs any, as a program does: by concurrent creates. It leaves no resource.
 func (p createPath) prepare(c *caller) {
 	c.t.Helper()
 	if p == overHTTP {
 		return
 	}
 	var ids []string
-	eventually.True(c.t, "links to all nodes", func() bool {
-		_, open := c.c.Links()
+	eventually.True(c.t, "offers of all nodes", func() bool {
+		_, open := c.c.Offers()
 		if !open {
 			ids = append(ids, c.burst())
 		}
@@ -87,12 +86,10 @@ func (c *caller) burst() string {
 	return results[0].ID
 }
 
-// relay is a TCP proxy for a node. Unlike an HTTP proxy, it carries both paths.
+// relay is a TCP proxy for a node.
 type relay struct {
-	url                              string
-	creates, posts, upgrades, probes atomic.Int64 // posts are the creates that were HTTP requests
-	linksClosed                      atomic.Int64
-	dropUpgrade                      atomic.Bool // the node does not get the header Upgrade
+	url                             string
+	creates, posts, batches, probes atomic.Int64 // posts are the creates that were sent alone
 	// deliver, if set, is called before the response to a create is passed on. False closes the connection.
 	deliver atomic.Pointer[func() bool]
 }
@@ -123,21 +120,15 @@ func (r *relay) serve(from net.Conn, node string) {
 		deliver := r.deliver.Load()
 		return deliver == nil || !creating.Load() || (*deliver)()
 	})
-	var upgrades int64
 	pump(from, to, func(b []byte) bool {
 		count := func(text string) int64 { return int64(bytes.Count(b, []byte(text))) }
 		creating.Store(count("idempotencyKey") > 0)
 		r.creates.Add(count("idempotencyKey"))
-		r.posts.Add(count("POST /create"))
+		r.posts.Add(count("POST /create "))
 		r.probes.Add(count("GET /livez"))
-		r.upgrades.Add(count("GET /create"))
-		upgrades += count("GET /create")
-		if r.dropUpgrade.Load() {
-			copy(b, bytes.ReplaceAll(b, []byte("Upgrade:"), []byte("Dropped:")))
-		}
+		r.batches.Add(count("POST /create/batch "))
 		return true
 	})
-	r.linksClosed.Add(upgrades)
 }
 
 // pump copies what pass accepts, and then closes both connections.

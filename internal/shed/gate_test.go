@@ -273,7 +273,7 @@ func TestThePauseGrowsWithTheKeysThatWereRefused(t *testing.T) {
 	var o overload
 	now := time.Now()
 	for refused := range 100_000 {
-		switch pause := o.refuse(now, 1000); {
+		switch pause := o.refuse(now, 1, 1000); {
 		case refused < 100 && pause > 4*time.Second, refused == 6000 && (pause < 5*time.Second || pause > 16*time.Second),
 			pause < minPause, pause > maxPause, pause%time.Second != 0:
 			t.Fatalf("after %d refusals, a pause of %v", refused, pause)
