@@ -69,7 +69,7 @@ func (c *sources) reportVariables(variables map[string]string, withGateway bool)
 		case ofGateway: // a node may share its environment with a sidecar
 			c.wrong.Warn(true, "", "%s is not a setting of onced serve without --upstream, and has no effect", name)
 		case strings.HasSuffix(name, "_KEY_MEMBER"): // a setting up to 0.18.0. With only a warning, requests would lose their keys
-			c.wrong.Add(true, "", "%s is no longer a setting: write KEY_FIELD in place of KEY_MEMBER", name)
+			c.wrong.Add(true, "", "%s is no longer a setting: rename it to %sFIELD", name, strings.TrimSuffix(name, "MEMBER"))
 		case otherVariables.MatchString(name), strings.HasPrefix(variables[name], "tcp://"): // Kubernetes and Docker set ONCED_PORT to such a value
 		default:
 			meant := meantVariable(name, settings)

@@ -71,7 +71,7 @@ func TestANodeWithoutAGatewayAcceptsTheScopeThatItsLastReleasePrinted(t *testing
 func TestTheFormerVariableForKeyFieldPreventsTheStart(t *testing.T) {
 	t.Setenv("ONCED_KEY_MEMBER", "id")
 	c := parseGateway(t, ofAGateway)
-	if _, err := c.splitErrors(c.configErrors()); err == nil || !strings.Contains(err.Error(), "KEY_FIELD") {
+	if _, err := c.splitErrors(c.configErrors()); err == nil || !strings.Contains(err.Error(), "ONCED_KEY_FIELD") {
 		t.Errorf("got %v", err)
 	}
 }
