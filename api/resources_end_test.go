@@ -59,7 +59,7 @@ func TestAReplaceThatFailsChangesNothing(t *testing.T) {
 			t.Errorf("the metrics lack %s", want)
 		}
 	}
-	if log := s.log.String(); !strings.Contains(log, "outcome=resource-gone") || !strings.Contains(log, "replaces="+bob) || !strings.Contains(log, "resource="+ann) {
+	if log := s.log.String(); !strings.Contains(log, "outcome=resource-gone") || !strings.Contains(log, "replaces=true") || strings.Contains(log, bob) || strings.Contains(log, ann) {
 		t.Errorf("the access log is %s", log)
 	}
 }
