@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/onced/onced/internal/tests/markdown"
+	"github.com/onced/onced/internal/tests/process"
 )
 
 // TestClients runs if ONCED_CLIENTS lists the installed languages: "node python". scripts/test
@@ -116,6 +117,10 @@ func TestClients(t *testing.T) {
 				testRefusedFollower(t, plain, secure, l)
 			})
 		}
+		t.Run("batches in Python", func(t *testing.T) {
+			t.Parallel()
+			testPythonBatches(t, direct)
+		})
 		t.Run("followers at an older node", func(t *testing.T) {
 			t.Parallel()
 			testNodeWithoutFollowers(t, withGo)
@@ -652,6 +657,15 @@ func testKeptConnections(t *testing.T, plain, secure *cluster, languages []langu
 			if _, err := execute("testdata", l.env, append([]string{"python3", "connections.py"}, args...)...); err != nil {
 				t.Error(err)
 			}
+		}
+	}
+}
+
+// testPythonBatches has a cluster of its own, since it stores and lists thousands of resources.
+func testPythonBatches(t *testing.T, languages []language) {
+	for _, l := range languages {
+		if l.name == "python" {
+			l.run(t, "batches", clusterOf(process.StartCluster(t, 3)).nodes...)
 		}
 	}
 }

@@ -14,12 +14,18 @@ with contextlib.ExitStack() as stack:
         from gevent import monkey
 
         monkey.patch_all(thread=tool == "gevent", select=tool == "gevent")
-    from onced import Onced, _cluster, _slots
+    from concurrent.futures import ThreadPoolExecutor
+
+    from onced import Create, Onced, _cluster, _slots
 
     _cluster.NODE_TIMEOUT = 3600  # so that no retry hides a request that was never sent
     onced = Onced(nodes, timeout="1h")
     for n in range(6):
         assert onced.once(onced.create_resource(n).id, lambda _: n) == n
+    assert [one.data for one in onced.create_resources(map(Create, range(3)))] == [0, 1, 2]
+    if tool != "vcr":  # overlapping creates join batches
+        with ThreadPoolExecutor(8) as threads:
+            assert [one.data for one in threads.map(onced.create_resource, range(60))] == list(range(60))
     if tool == "gevent":  # killed calls leave no slot taken
         import gevent
 

@@ -23,7 +23,7 @@ from ._errors import (
 from ._ledger import Answer, AsyncLedger, Ledger, is_first_charge, ledger_sql
 from ._once import Claim, Onced
 from ._psycopg import AsyncPsycopgAdapter, PsycopgAdapter
-from ._resources import Created, Resource, ResourcePage
+from ._resources import Create, Created, Resource, ResourcePage
 
 __all__ = [
     "Adapter",
@@ -34,6 +34,7 @@ __all__ = [
     "Cancelled",
     "Claim",
     "Completed",
+    "Create",
     "Created",
     "DuplicateResource",
     "InProgress",

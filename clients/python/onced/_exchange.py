@@ -18,10 +18,13 @@ from ._step import Step
 
 # A body of this size fits into a socket's buffer, so sending it does not wait for the node.
 _SMALL_BODY = 8192
+HANGS = "it hangs: other nodes respond to /livez, and it does not"
 
 # Returns whether the node hangs. Its argument waits some seconds for the response, and says whether that came.
 Watch = Callable[[Callable[[float], bool]], bool]
-Response = tuple[http.client.HTTPResponse, str]
+Headers = http.client.HTTPMessage | dict[str, str]
+# Reads the body of a 200 while it arrives.
+Stream = Callable[[http.client.HTTPResponse], None]
 
 
 class Request(NamedTuple):
@@ -29,6 +32,17 @@ class Request(NamedTuple):
     path: str
     body: bytes | None
     headers: dict[str, str]
+
+
+class Response(NamedTuple):
+    status: int
+    headers: Headers
+    text: str
+
+
+def is_patched() -> bool:
+    """Return whether a tool such as vcrpy has replaced the HTTP client."""
+    return http.client.HTTPConnection.__module__ != "http.client"
 
 
 class StaleConnection(Exception):
@@ -40,26 +54,26 @@ class StaleConnection(Exception):
 class Exchange:
     """A request and its response. With `reuse`, it takes an idle connection if there is one."""
 
-    def __init__(self, pool: Pool, request: Request, timeout: float, *, reuse: bool) -> None:
-        self._pool, self._request, self._timeout, self._reuse = pool, request, timeout, reuse
+    def __init__(self, pool: Pool, request: Request, timeout: float, *, reuse: bool, stream: Stream | None = None) -> None:
+        self._pool, self._request, self._timeout, self._reuse, self._stream = pool, request, timeout, reuse, stream
         self._sock: socket.socket | None = None
         self._reusable = False  # whether the connection can take another request
         self.connected = False  # whether the request may have reached the node
         self.hung = False  # whether it was given up because the node hangs
 
     def run(self, watch: Watch | None = None) -> Response:
-        """Return the response and its body.
+        """Return the response.
 
-        Connecting, or sending a large body, may block, so it needs a second thread while this one watches.
+        Connecting, sending a large body or reading a stream may block, so it needs a second thread while this one watches.
         Other requests do without: starting a thread costs as much CPU as the request.
         """
         reused = self._pool.take() if self._reuse else None
-        patched = http.client.HTTPConnection.__module__ != "http.client"  # vcrpy's class sends nothing before getresponse()
-        if watch is None or (reused and not patched and len(self._request.body or b"") <= _SMALL_BODY):
+        # vcrpy's class sends nothing before getresponse().
+        if watch is None or (reused and not is_patched() and not self._stream and len(self._request.body or b"") <= _SMALL_BODY):
             return self._run_on(reused, watch)
         step = Step(self._run_on, reused, None).start(daemon=True)
         if watch(lambda seconds: bool(futures.wait([step], seconds).done)):
-            raise self._abort()
+            raise self.abort()
         return step.result()
 
     def _run_on(self, reused: Connection | None, watch: Watch | None) -> Response:
@@ -74,7 +88,7 @@ class Exchange:
                 raise StaleConnection from error
             raise
         finally:
-            self._sock = None  # before `hung` is read, so that `_abort` never ends a connection in the pool
+            self._sock = None  # before `hung` is read, so that `abort` never ends a connection in the pool
             if self._reusable and not self.hung:
                 self._pool.keep(connection)
             else:
@@ -96,6 +110,8 @@ class Exchange:
         if watch:
             self._await_response(sock, watch)
         with client.getresponse() as response:
+            if self._stream and response.status == 200:
+                self._stream(response)
             text = response.read().decode(errors="replace")
         # "Connection: close" resets client.sock. After a 1xx, the final response is still to come.
         self._reusable = sent and client.sock is not None and response.status >= 200
@@ -103,7 +119,7 @@ class Exchange:
         if response.status == 503 and not means_overload(503, response.headers["Retry-After"]):
             self._reusable = False
             self._pool.clear()
-        return response, text
+        return Response(response.status, response.headers, text)
 
     def _await_response(self, sock: socket.socket, watch: Watch) -> None:
         end = time.monotonic() + self._timeout
@@ -117,12 +133,12 @@ class Exchange:
         with getattr(selectors, "PollSelector", selectors.DefaultSelector)() as selector:  # epoll would need a second file
             selector.register(sock, selectors.EVENT_READ)
             if watch(responds_within):
-                raise self._abort()
+                raise self.abort()
 
-    def _abort(self) -> TimeoutError:
+    def abort(self) -> TimeoutError:
         """End the request, also in another thread. A node that wakes up then sees that nobody waits, and releases a claim that it grants."""
         self.hung = True
         if (sock := self._sock) is not None:
             with contextlib.suppress(OSError):
                 socket.socket.shutdown(sock, socket.SHUT_RDWR)  # SSLSocket's own shutdown is not safe during a read
-        return TimeoutError("it hangs: other nodes respond to /livez, and it does not")
+        return TimeoutError(HANGS)

@@ -12,33 +12,33 @@ import threading
 import time
 from collections.abc import Iterator
 from concurrent import futures
-from urllib.parse import urlencode
 
 from ._cluster import Cluster, Reply
+from ._pages import Pages, page_call
 from ._step import Step
 
 # How often a waiting caller looks at its `stop` event.
 _LOOK_EVERY = 0.1
 
 
-def await_page(cluster: Cluster, after: str, stop: threading.Event) -> Reply | None:
+def await_page(cluster: Cluster, pages: Pages, stop: threading.Event) -> Reply | None:
     """Wait for a page that is not empty. Return None once `stop` is set."""
-    with _polling(cluster, after) as page:
+    with _polling(cluster, pages) as page:
         while not stop.is_set():
             if futures.wait([page], _LOOK_EVERY).done:
                 return page.result()
     return None
 
 
-async def await_page_async(cluster: Cluster, after: str) -> Reply:
-    with _polling(cluster, after) as page:
+async def await_page_async(cluster: Cluster, pages: Pages) -> Reply:
+    with _polling(cluster, pages) as page:
         return await asyncio.wrap_future(page)
 
 
 @contextlib.contextmanager
-def _polling(cluster: Cluster, after: str) -> Iterator[futures.Future[Reply]]:
+def _polling(cluster: Cluster, pages: Pages) -> Iterator[futures.Future[Reply]]:
     left = threading.Event()
-    page = Step(_poll, cluster, after, left)
+    page = Step(_poll, cluster, pages.limit, pages.after, left)
     page.set_running_or_notify_cancel()  # only `left` ends it
     try:
         threading.Thread(target=page.run, daemon=True).start()
@@ -47,10 +47,10 @@ def _polling(cluster: Cluster, after: str) -> Iterator[futures.Future[Reply]]:
         left.set()
 
 
-def _poll(cluster: Cluster, after: str, left: threading.Event) -> Reply:
+def _poll(cluster: Cluster, limit: int | None, after: str | None, left: threading.Event) -> Reply:
     while True:
         began = time.monotonic()
-        reply = cluster.follow("/resources?" + urlencode({"after": after} if after else {}), left)
+        reply = cluster.follow(page_call(limit, after), left)
         if reply.body["resources"]:
             return reply
         if reply.body.get("next"):

@@ -25,12 +25,12 @@ from collections.abc import Callable, Sequence
 
 from ._step import Step
 
-_PROBE_AFTER, _HEAD_START, _PROBE_TIMEOUT = 0.2, 0.4, 2.0
+PROBE_AFTER, _HEAD_START, _PROBE_TIMEOUT = 0.2, 0.4, 2.0
 _FOLLOWER_PROBE_AFTER = 2.0
 # How often a waiting call looks at the probes.
 _LOOK_EVERY = 0.05
 # A try with less time than this is not worth watching.
-SHORTEST_WATCH = _PROBE_AFTER + _HEAD_START
+SHORTEST_WATCH = PROBE_AFTER + _HEAD_START
 
 
 class Pulse:
@@ -52,21 +52,22 @@ class Pulse:
 
     def hangs_during(self, responds_within: Callable[[float], bool], others: Sequence[Pulse]) -> bool:
         """Wait for a request to the node. Return True as soon as the node hangs."""
-        pause = _PROBE_AFTER
+        pause = PROBE_AFTER
         while not responds_within(pause):
-            if self._hangs(others, _PROBE_AFTER):
+            if self.hangs(others, PROBE_AFTER):
                 return True
             pause = _LOOK_EVERY
         return False
 
     def hangs_or_stops(self, responds_within: Callable[[float], bool], others: Sequence[Pulse], stop: threading.Event) -> bool:
         """Wait for a follower's request to the node. Return True as soon as the node hangs, or `stop` is set."""
-        while not responds_within(_PROBE_AFTER):
-            if stop.is_set() or (others and self._hangs(others, _FOLLOWER_PROBE_AFTER)):
+        while not responds_within(PROBE_AFTER):
+            if stop.is_set() or (others and self.hangs(others, _FOLLOWER_PROBE_AFTER)):
                 return True
         return False
 
-    def _hangs(self, others: Sequence[Pulse], silence: float) -> bool:
+    def hangs(self, others: Sequence[Pulse], silence: float) -> bool:
+        """Probe the node if it has been silent for so long, and return whether it hangs. This does not wait."""
         if time.monotonic() - self._heard_at < silence:
             return False
         self._probe()
@@ -82,7 +83,7 @@ class Pulse:
     def _probe(self) -> None:
         """Begin a probe, unless one is in flight or has just begun."""
         now = time.monotonic()
-        if now >= max(self._probing_until, self._probed_at + _PROBE_AFTER / 2):
+        if now >= max(self._probing_until, self._probed_at + PROBE_AFTER / 2):
             self._probed_at, self._probing_until = now, now + _PROBE_TIMEOUT
             Step(self._run_probe, now).start(daemon=True)
 
