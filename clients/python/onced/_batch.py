@@ -36,6 +36,8 @@ _MOST_LINES, _MOST_BYTES, _LARGEST_LINE = 256, 256 << 10, 32 << 10
 # Queued or in flight at a node.
 _MOST_OPEN_LINES, _MOST_OPEN_BYTES = 1024, 512 << 10
 _MOST_BATCHES, _MOST_YOUNG, _YOUNG_FOR = 64, 2, 0.02
+# A batch costs as much CPU as ten of its creates. So with this many creates at a node, only one young batch is in flight.
+_BUSY_FROM = 32
 _LOOK_EVERY = 0.01
 # For how long a node that has refused a batch gets none.
 _REFUSED_FOR = 30.0
@@ -149,7 +151,8 @@ class Queue:
         """Send the batches that may leave."""
         while self._waiting and len(self._batches) < _MOST_BATCHES:
             now = time.monotonic()
-            if sum(0 <= now - batch.sent_at < _YOUNG_FOR for batch in self._batches.copy()) >= _MOST_YOUNG or not (lines := self._take()):
+            young = sum(0 <= now - batch.sent_at < _YOUNG_FOR for batch in self._batches.copy())
+            if young + (len(self._open) >= _BUSY_FROM) >= _MOST_YOUNG or not (lines := self._take()):
                 return
             batch = _Batch(dict(enumerate(lines)))
             batch.exchange = Exchange(

@@ -12,7 +12,7 @@ def _has(body: Any, **members: type) -> bool:
 
 
 def _is_resource(body: Any) -> bool:
-    return _has(body, id=str, data=object) and body["id"] != ""
+    return isinstance(body, dict) and isinstance(body.get("id"), str) and body["id"] != "" and "data" in body
 
 
 def _is_page(body: Any) -> bool:
@@ -42,7 +42,10 @@ _SHAPES: dict[str, Callable[[Any], bool]] = {
 
 def is_success(method: str, target: str, status: int, body: Any) -> bool:
     """Return whether a node responds to this request with this status, and a body of this shape."""
-    path, _, query = target.partition("?")
-    route = re.sub("^(/resources|/v1/keys)/[^/]+", r"\1/*", path) + ("?unique" if query.startswith("unique=") else "")
-    fits = _SHAPES.get(f"{method} {route} {status}")
+    fits = _SHAPES.get(f"{method} {target} {status}") or _SHAPES.get(f"{method} {_route_of(target)} {status}")
     return fits is not None and fits(body)
+
+
+def _route_of(target: str) -> str:
+    path, _, query = target.partition("?")
+    return re.sub("^(/resources|/v1/keys)/[^/]+", r"\1/*", path) + ("?unique" if query.startswith("unique=") else "")
