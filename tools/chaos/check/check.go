@@ -160,6 +160,7 @@ func History(ctx context.Context, h *history.History, o Options) *Verdict {
 	ck.checkFences()
 	ck.checkNamespaces()
 	ck.checkResources()
+	ck.checkBatches()
 	ck.checkLibrary()
 	ck.checkHashes()
 	ck.checkLinearizable(ctx)

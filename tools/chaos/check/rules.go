@@ -22,7 +22,8 @@ import (
 // Each check below applies one rule, and counts in ck.examined what it has looked at. A check with a
 // keyHistory runs once for each key, whose calls are ordered by their begin. ruleLinearizable has no
 // check here: linear.go applies it, with the model. resources.go applies the rules for resources,
-// with field.go, lifetime.go, replace.go and follow.go. expiry.go applies ruleStaysExpired, quorum.go ruleQuorum, and library.go ruleLibrary. clock.go says
+// with field.go, lifetime.go, replace.go and follow.go. expiry.go applies ruleStaysExpired, quorum.go ruleQuorum,
+// batch.go ruleBatchOrder, and library.go ruleLibrary. clock.go says
 // how much earlier than promised a record or a lease may expire, because clocks differ or step.
 //
 // Often it is unknown when something happened within a call. A rule then assumes the times that
@@ -42,6 +43,7 @@ const (
 	ruleUnique       = "unique-fields"
 	ruleDeleted      = "deleted-stays-deleted"
 	ruleReplace      = "one-replace-wins"
+	ruleBatchOrder   = "earlier-line-wins"
 	ruleFollow       = "followers-miss-nothing"
 	ruleHashes       = "equal-state"
 	rulePurchases    = "one-purchase"
@@ -69,6 +71,7 @@ var allRules = []struct{ name, says string }{
 	{ruleUnique, "no new resource has another's value in a unique field, such as email. If the field was added late, searches and the list of duplicates cover the older resources too (resources, searches and duplicates)"},
 	{ruleDeleted, "a resource that was deleted or replaced, or has expired, stays gone, and its unique value can be used again (requests after its end)"},
 	{ruleReplace, "of the creates that replace a resource during its life, exactly one succeeds, unless their unique values are taken (replaces)"},
+	{ruleBatchOrder, "of two creates in a batch with the same key or unique value, the earlier one wins (resources that batches have created)"},
 	{ruleFollow, "a client that follows new resources from a cursor, at any node, gets each lasting resource once and in order (pages)"},
 	{ruleHashes, "at the end, all nodes store the same data (nodes' checksums)"},
 	{rulePurchases, "a purchase that is sent under several keys is charged once, unless its client asks for a second one (runs)"},

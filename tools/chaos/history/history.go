@@ -124,6 +124,9 @@ type Call struct {
 	// Replaces is the id of the resource that a create replaces. ExpiresIn is the lifetime of the new one.
 	Replaces  string `json:"replaces,omitempty"`
 	ExpiresIn Nano   `json:"expires_in_ns,omitzero"`
+	// Batch is the same number for the creates that were lines of one request, and otherwise 0. Index is the line, from 0.
+	Batch uint64 `json:"batch,omitzero"`
+	Index int    `json:"index,omitzero"`
 	// After is the cursor of a follower.
 	After string `json:"after,omitempty"`
 	// Purchase names what is bought, perhaps under several keys. A call is refused if it repeats an
@@ -347,6 +350,9 @@ func (c *Call) Line() string {
 	add("replaces", c.Replaces)
 	if c.ExpiresIn != 0 {
 		add("expires_in", c.ExpiresIn.String())
+	}
+	if c.Batch != 0 {
+		s += fmt.Sprintf(" batch=%d[%d]", c.Batch, c.Index)
 	}
 	add("after", c.After)
 	add("seats", strings.Join(c.Seats, ","))

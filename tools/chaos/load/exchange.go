@@ -66,7 +66,8 @@ func (l *Load) exchange(ctx context.Context, c *history.Call, r request) {
 	l.cfg.History.Call(c)
 }
 
-func (l *Load) send(ctx context.Context, c *history.Call, r request) (*history.Response, error) {
+// open sends r, and returns when its response begins.
+func (l *Load) open(ctx context.Context, c *history.Call, r request) (*http.Response, error) {
 	// With a plain reader net/http cannot rewind the body, and so never sends the request
 	// again by itself.
 	var sent io.Reader = struct{ io.Reader }{bytes.NewReader(r.body)}
@@ -81,10 +82,10 @@ func (l *Load) send(ctx context.Context, c *history.Call, r request) (*history.R
 	if len(r.body) == 0 {
 		req.Body = http.NoBody
 	}
-	maps.Copy(req.Header, r.header)
 	if len(r.body) > 0 {
 		req.Header.Set("Content-Type", "application/json")
 	}
+	maps.Copy(req.Header, r.header)
 	if c.Wait > 0 {
 		req.Header.Set("Prefer", fmt.Sprintf("wait=%d", int(time.Duration(c.Wait)/time.Second)))
 	}
@@ -95,6 +96,14 @@ func (l *Load) send(ctx context.Context, c *history.Call, r request) (*history.R
 	res, err := l.http.Do(req)
 	if err != nil {
 		return nil, fmt.Errorf("send request: %w", err)
+	}
+	return res, nil
+}
+
+func (l *Load) send(ctx context.Context, c *history.Call, r request) (*history.Response, error) {
+	res, err := l.open(ctx, c, r)
+	if err != nil {
+		return nil, err
 	}
 	defer res.Body.Close()
 	if r.slow {

@@ -127,19 +127,21 @@ func (l *Load) Keys() int { return int(l.keysUsed.Load()) }
 func (l *Load) Close() { l.http.CloseIdleConnections() }
 
 // play runs one script: clients that work on one key, or on the same key in several
-// namespaces. Of 100 scripts, 22 create a resource, 8 make a purchase, 5 cancel a checkout, 37 use
-// the Key API in other ways and 28 the gateway.
+// namespaces. Of 100 scripts, 6 send a batch of creates, 20 create a resource, 8 make a purchase, 5 cancel a
+// checkout, 35 use the Key API in other ways and 26 the gateway.
 func (l *Load) play(ctx context.Context, worker int, chance *rand.Rand) {
 	n := l.keysUsed.Add(1)
 	s := &script{Load: l, ctx: ctx, chance: &dice{rand: rand.New(rand.NewPCG(chance.Uint64(), n))}, client: worker, key: keyName(n)}
 	switch roll := chance.IntN(100); {
-	case roll < 22 || l.cfg.CreateOnly:
+	case roll < 6 || l.cfg.CreateOnly && roll < 20:
+		s.playBatch()
+	case roll < 26 || l.cfg.CreateOnly:
 		s.playCreate()
-	case roll < 30:
+	case roll < 34:
 		s.playPurchase()
-	case roll < 35:
+	case roll < 39:
 		s.playCheckout()
-	case roll < 72 || l.cfg.Nodes[0].Gateway == "":
+	case roll < 74 || l.cfg.Nodes[0].Gateway == "":
 		s.playKey()
 	default:
 		s.playGateway()

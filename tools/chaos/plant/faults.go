@@ -50,6 +50,7 @@ func Faults() []Fault {
 		{"a deleted resource is still there", "deleted-stays-deleted", keepDeleted},
 		{"a deleted resource keeps its unique value", "deleted-stays-deleted", keepUniqueValue},
 		{"a retry creates a deleted resource again", "linearizable", createDeleted},
+		{"the later line of a batch wins", "earlier-line-wins", reverseBatch},
 		{"a follower misses a resource", "followers-miss-nothing", skipResource},
 		{"a follower gets a resource twice", "followers-miss-nothing", repeatResource},
 		{"two replaces of one resource win", "one-replace-wins", replaceTwice},
@@ -425,6 +426,18 @@ func keepUniqueValue(p *planter) bool {
 		}
 	}
 	return false
+}
+
+// reverseBatch makes a batch of a create and its replay, in which the replay comes first.
+func reverseBatch(p *planter) bool {
+	isRetry := func(k *keyHistory, c *history.Call) bool {
+		first := k.calls[0]
+		return first.Kind == history.Create && first.OK() && !first.Response.Replayed && c.Kind == history.Create && mustReplay(k, c)
+	}
+	return p.changeFirstFit(isRetry, func(k *keyHistory, c *history.Call) {
+		const unused = 1 << 62
+		c.Batch, c.Index, k.calls[0].Batch, k.calls[0].Index = unused, 0, unused, 1
+	})
 }
 
 // createDeleted responds to a retry after a delete with a new resource.

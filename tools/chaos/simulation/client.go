@@ -56,7 +56,8 @@ func (r *recorder) Write(b []byte) (int, error) {
 // request is one request to a node.
 type request struct {
 	method, path string
-	body         any
+	body         any           // is encoded as JSON
+	lines        []byte        // the body of a batch
 	key          string        // header Idempotency-Key
 	prefer       string        // header Prefer
 	token        string        // header Authorization
@@ -68,7 +69,7 @@ type request struct {
 
 // toHTTP returns r as a server on host would receive it.
 func (r request) toHTTP(ctx context.Context, host string) (*http.Request, error) {
-	var body []byte
+	body := r.lines
 	if r.body != nil {
 		body, _ = json.Marshal(r.body) // cannot fail: it has only maps and strings
 	}
@@ -79,6 +80,9 @@ func (r request) toHTTP(ctx context.Context, host string) (*http.Request, error)
 	req.RequestURI = r.path
 	if r.body != nil {
 		req.Header.Set("Content-Type", "application/json")
+	}
+	if r.lines != nil {
+		req.Header.Set("Content-Type", protocol.BatchMedia)
 	}
 	if r.key != "" {
 		req.Header.Set("Idempotency-Key", r.key)
@@ -146,13 +150,13 @@ func (w *world) send(h *host, r request) *response {
 	if isClosed(proc.dead) || aborted { // the response would not have left the node
 		return nil
 	}
-	a := w.parseResponse(rec)
+	a := w.parseResponse(rec.status, rec.header, rec.body.Bytes())
 	a.flagged = proc.flagged
 	return a
 }
 
-func (w *world) parseResponse(rec *recorder) *response {
-	a := &response{status: rec.status, header: rec.header, body: rec.body.Bytes(), replayed: rec.header.Get("Idempotent-Replayed") == "true"}
+func (w *world) parseResponse(status int, header http.Header, body []byte) *response {
+	a := &response{status: status, header: header, body: body, replayed: header.Get("Idempotent-Replayed") == "true"}
 	if strings.HasPrefix(a.header.Get("Content-Type"), "application/problem+json") {
 		var problem struct {
 			Type string `json:"type"`

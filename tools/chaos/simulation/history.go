@@ -137,7 +137,7 @@ func (c *call) history(id uint64) *history.Call {
 		Lease: history.Span(c.lease), TTL: history.Span(c.ttl), Fence: c.fence, Sent: digest(c.sent),
 		Begin: history.Span(c.begin), End: history.Span(c.end), Final: c.client == readBackClient, Purchase: c.purchase, Allow: c.allow,
 		Unique: c.unique, Seats: c.seats, Resource: c.resource, Erase: c.verb == "erase",
-		Replaces: c.replaces, ExpiresIn: history.Span(c.expiresIn), After: c.after,
+		Replaces: c.replaces, ExpiresIn: history.Span(c.expiresIn), After: c.after, Batch: c.batch, Index: c.index,
 	}
 	switch c.verb {
 	case "claim":

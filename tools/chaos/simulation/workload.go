@@ -3,7 +3,7 @@
 //   - k7: a key of the Key API is claimed, worked on, and read.
 //   - p7-…: a purchase is claimed under several keys, or a checkout is cancelled.
 //
-// field.go has further clients, for a unique field that is added late, and tickets.go has buyers and followers.
+// batch.go sends creates in batches, field.go has further clients, for a unique field that is added late, and tickets.go has buyers and followers.
 //
 // A granted claim has a fence, its number, which every later write of its holder must name.
 
@@ -47,6 +47,8 @@ type call struct {
 	replaces        string   // the id that a create replaces
 	expiresIn       time.Duration
 	after           string // the cursor of a follower
+	batch           uint64 // as in history.Call
+	index           int
 
 	begin, end time.Duration
 	response   *response        // nil if there was none
@@ -94,6 +96,9 @@ func (c *call) String() string {
 	}
 	if c.expiresIn != 0 {
 		s += " for " + c.expiresIn.String()
+	}
+	if c.batch != 0 {
+		s += fmt.Sprintf(" batch %d[%d]", c.batch, c.index)
 	}
 	if c.after != "" {
 		s += " after " + c.after
@@ -184,10 +189,14 @@ func (c *client) anyHost() *host {
 func (c *client) do(call *call, r request) *call { return c.doAt(c.anyHost(), call, r) }
 
 func (c *client) doAt(h *host, call *call, r request) *call {
-	call.client, call.node = c.id, h.name
-	call.begin = c.sinceStart(time.Now())
-	call.response = c.send(h, r)
-	call.end = c.sinceStart(time.Now())
+	begin := time.Now()
+	return c.finish(call, h, begin, c.send(h, r))
+}
+
+// finish records a call that has just ended. a is nil if it got no response.
+func (c *client) finish(call *call, h *host, begin time.Time, a *response) *call {
+	call.client, call.node, call.response = c.id, h.name, a
+	call.begin, call.end = c.sinceStart(begin), c.sinceStart(time.Now())
 	switch {
 	case !call.ok():
 	case call.key == history.LateField || call.verb == "follow":
@@ -236,6 +245,8 @@ func (c *client) step() {
 		c.buy(n)
 	case p < 0.14:
 		c.checkOut()
+	case p < 0.19:
+		c.createBatch(n)
 	case p < 0.38:
 		c.create(n)
 	case p < 0.72:
@@ -248,10 +259,9 @@ func (c *client) step() {
 	c.pause(5*time.Millisecond, 110*time.Millisecond)
 }
 
-// create creates a resource with one of two payloads, in up to three tries. Its email address must
-// be unique. To provoke duplicates, key 7 has the address of key 6, key 15 that of key 14, and so on.
-func (c *client) create(n int64) {
-	key := fmt.Sprintf("c%d", n)
+// newCreate returns the create of key n, with one of two payloads. Its email address must be unique.
+// To provoke duplicates, key 7 has the address of key 6, key 15 that of key 14, and so on.
+func (c *client) newCreate(n int64) call {
 	variant := "a"
 	if c.dice.happens(0.15) {
 		variant = "b"
@@ -260,10 +270,15 @@ func (c *client) create(n int64) {
 	if n%8 == 7 {
 		email = n - 1
 	}
-	unique := fmt.Sprintf("e%d@example.org", email)
-	r := createRequest(key, variant, unique)
+	return call{verb: "create", key: fmt.Sprintf("c%d", n), variant: variant, unique: fmt.Sprintf("e%d@example.org", email)}
+}
+
+// create creates the resource of key n, in up to three tries.
+func (c *client) create(n int64) {
+	create := c.newCreate(n)
+	r := createRequest(create.key, create.variant, create.unique)
 	for range 3 {
-		created := c.do(&call{verb: "create", key: key, variant: variant, unique: unique}, r)
+		created := c.do(new(create), r)
 		if created.ok() {
 			c.useResource(created)
 		}
