@@ -43,6 +43,8 @@ type cell struct {
 	// OtherBusy is the share of the machine's CPU time that neither the client nor the
 	// servers used, in percent; null if not measured.
 	OtherBusy *float64 `json:"other_busy_percent"`
+	// Disk is what all servers together wrote to disk for one operation, in kB; null if not measured.
+	Disk *float64 `json:"disk_kb_per_operation"`
 }
 
 // runCell measures one kind of work at one number of connections.
@@ -109,6 +111,7 @@ func (b *bench) report(work string, connections int, t *tally, spent usage) cell
 		ClientCPU:   perThousand(spent.client, t.operations),
 		ServerCPU:   perThousand(spent.servers, t.operations),
 		OtherBusy:   spent.otherBusy(),
+		Disk:        spent.kilobytesEach(t.operations),
 	}
 	if t.firstFailure != nil {
 		c.FirstFailure = t.firstFailure.Error()

@@ -42,6 +42,7 @@ func (b *bench) compareCell(ctx context.Context, system contender, cellNumber in
 	if err != nil {
 		return cell{}, err
 	}
+	t.operations *= int64(max(1, b.options.batch))
 	return b.report(work, connections, t, spent), nil
 }
 

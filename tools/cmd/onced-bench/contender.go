@@ -16,6 +16,7 @@ type contender interface {
 	majority() bool  // whether responses are on the disks of a majority
 	setting() string // its configuration, for the report
 	expiry() string  // how its keys expire, for the report
+	batch() string   // how one call stores many keys, for the report
 	start(ctx context.Context, dir string) error
 	stop() error
 	pids() []int
@@ -47,6 +48,7 @@ type oncedContender struct {
 
 func (o *oncedContender) majority() bool { return true }
 func (o *oncedContender) expiry() string { return "their resources stay" }
+func (o *oncedContender) batch() string  { return "CreateResources" }
 func (o *oncedContender) pids() []int    { return o.cluster.pids() }
 func (o *oncedContender) nodes() int     { return clusterSize }
 

@@ -23,6 +23,7 @@ type peerContender struct {
 func (p *peerContender) name() string   { return p.peer.Name }
 func (p *peerContender) majority() bool { return p.peer.Majority }
 func (p *peerContender) expiry() string { return p.peer.Expiry }
+func (p *peerContender) batch() string  { return p.peer.Batch }
 func (p *peerContender) stop() error    { return p.system.Stop() }
 func (p *peerContender) pids() []int    { return p.system.Pids() }
 func (p *peerContender) nodes() int     { return p.system.Nodes() }
@@ -56,7 +57,11 @@ func (p *peerContender) dial(ctx context.Context, b *bench, node int) (client, e
 func (b *bench) callerOf(c peers.Conn) client {
 	o := &libraryOperator{conn: c, generator: b.generator, timeout: b.options.Timeout, keys: uint64(b.options.Keys)}
 	// abort has nothing to do: the context of each operation interrupts it.
-	return client{create: o.create, replay: o.replay, record: o.record, abort: func() {}, hangUp: c.Close}
+	caller := client{create: o.create, replay: o.replay, record: o.record, abort: func() {}, hangUp: c.Close}
+	if b.options.batch != 0 {
+		caller.create = b.createBatch(c)
+	}
+	return caller
 }
 
 // libraryOperator runs the operations of one caller through a system's library.

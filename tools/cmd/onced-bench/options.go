@@ -22,6 +22,8 @@ type loadOptions struct {
 	Rate        int64         `default:"0" help:"Operations begun a second, over all connections, measured from when each was due; 0 begins one as soon as the last has ended."`
 	Keys        int           `default:"10000" help:"Keys that replays are spread over, created beforehand."`
 	JSON        bool          `name:"json" help:"Print one JSON object a cell instead of the table."`
+
+	batch int // keys that one create stores, or 0 for a single create (compare_batch.go)
 }
 
 const (

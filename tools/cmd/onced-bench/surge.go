@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"runtime"
 	"slices"
@@ -50,6 +51,10 @@ func (c *surgeCommand) check() error {
 	}
 	if !(c.CPU >= 0.05 && c.CPU <= 64) {
 		b.refuse("--cpu %v is not within 0.05 and 64", c.CPU)
+	}
+	b.within("--batch", int64(c.Batch), 0, maxBatch)
+	if c.Batch != 0 && slices.Contains(c.Systems, etcdName) {
+		b.refuse("--batch is for onced: pass --systems onced")
 	}
 	if len(c.Systems) == 0 {
 		b.refuse("no systems")
@@ -114,6 +119,7 @@ func (c *surgeCommand) measure(ctx context.Context, system surgeTarget) (surgeFi
 	var figures surgeFigures
 	if err == nil {
 		figures = c.figures(capacity, c.sendLoad(ctx, system.create, capacity))
+		figures.capacity *= float64(max(1, c.Batch))
 	}
 	longestStop, throttleErr := stopThrottle()
 	if err := errors.Join(err, throttleErr, ctx.Err()); err != nil {
@@ -133,6 +139,11 @@ const maxIdle = 600
 func (c *surgeCommand) withOnced(ctx context.Context, to streams, use func(surgeTarget) error) error {
 	return c.withCluster(ctx, to, func(cluster *localCluster) error {
 		b := newBench(loadOptions{ValueBytes: c.ValueBytes}, cluster.addrs(), nil)
+		if c.Batch != 0 {
+			transport := &http.Transport{MaxIdleConnsPerHost: maxIdle}
+			defer transport.CloseIdleConnections()
+			return use(surgeTarget{pids: cluster.pids(), create: b.batchAt(transport, c.Batch), term: cluster.term})
+		}
 		var idle [clusterSize]chan *operator
 		for node := range idle {
 			idle[node] = make(chan *operator, maxIdle)

@@ -71,7 +71,7 @@ func isNormal(all []arrival, from, to time.Duration) bool {
 }
 
 const surgeLegend = `
-capacity/s    creates per second from 256 callers in a closed loop, under the CPU limit
+capacity/s    creates per second from 256 callers in a closed loop (with --batch, at least 16), under the CPU limit
 goodput       creates that succeeded for their callers in the second half of the surge, as a part of the capacity
 normal after  time from the end of the surge until, in every second, 90 % of the new callers are served within 1 s
 elections     new Raft terms since the capacity was measured

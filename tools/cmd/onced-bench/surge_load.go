@@ -18,6 +18,7 @@ const (
 	callerPatience  = 30 * time.Second       // after its arrival, a caller begins tries for this long
 	normalLoad      = 0.4                    // before and after the surge, as a part of the capacity
 	capacityCallers = 256
+	fewestCallers   = 16 // that measure the capacity for batches
 	maxPhase        = 10 * time.Minute
 )
 
@@ -29,6 +30,7 @@ type surgePlan struct {
 	After      time.Duration `default:"45s" help:"Length of the normal load after it."`
 	Callers    int           `default:"15000" help:"Callers that may wait at once. Further arrivals are never served."`
 	ValueBytes byteRange     `default:"300-500" help:"Size of a value, uniform in this range."`
+	Batch      int           `placeholder:"KEYS" help:"Each caller sends this many keys as one batch, and resends it until all are stored. Needs --systems onced."`
 }
 
 // createAt tries once to create the key with this number at a node. An earlier try may have stored it already.
@@ -54,7 +56,7 @@ func (p *surgePlan) measureCapacity(ctx context.Context, create createAt) float6
 	from := time.Now().Add(p.Warmup)
 	var stored atomic.Int64
 	var callers sync.WaitGroup
-	for i := range capacityCallers {
+	for i := range max(capacityCallers/max(1, p.Batch), fewestCallers) {
 		callers.Go(func() {
 			for number, last := firstKeyNumber(1, i)+uint64(i), false; !last && ctx.Err() == nil; number++ {
 				ok := createWithRetries(ctx, create, number)

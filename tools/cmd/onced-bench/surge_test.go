@@ -98,19 +98,21 @@ func TestSurgeMeasuresOnced(t *testing.T) {
 	if testing.Short() || runtime.GOOS != "linux" {
 		t.Skip("takes long, and needs Linux")
 	}
-	var out, progress strings.Builder
-	err := run(t.Context(), []string{
-		"surge", "--systems", "onced", "--cpu", "0.5", "--warmup", "200ms", "--duration", "400ms", "--after", "3s", "--callers", "200", "--onced", onced(t), "--dir", t.TempDir(),
-	}, &out, &progress)
-	if err != nil || !regexp.MustCompile(`\nonced +[1-9]\d* +\d+ % +(not in )?\d s +\d+\n`).MatchString(out.String()) {
-		t.Errorf("error %v\n%s%s", err, &progress, &out)
+	for _, batch := range []string{"0", "50"} {
+		var out, progress strings.Builder
+		err := run(t.Context(), []string{
+			"surge", "--systems", "onced", "--batch", batch, "--cpu", "0.5", "--warmup", "200ms", "--duration", "400ms", "--after", "3s", "--callers", "200", "--onced", onced(t), "--dir", t.TempDir(),
+		}, &out, &progress)
+		if err != nil || !regexp.MustCompile(`\nonced +[1-9]\d* +\d+ % +(not in )?\d s +\d+\n`).MatchString(out.String()) {
+			t.Errorf("--batch %s: error %v\n%s%s", batch, err, &progress, &out)
+		}
 	}
 }
 
 func TestSurgeRefusesBadFlags(t *testing.T) {
 	for _, args := range [][]string{
 		{"--systems", "nats"}, {"--load", "1"}, {"--load", "NaN"}, {"--cpu", "0"}, {"--after", "1s"}, {"--duration", "0s"}, {"--warmup", "1h"}, {"--callers", "0"},
-		{"--etcd", "/bin/sh", "--systems", "onced"},
+		{"--batch", "10"}, {"--batch", "1001", "--systems", "onced"}, {"--etcd", "/bin/sh", "--systems", "onced"},
 	} {
 		var out strings.Builder
 		if err := run(t.Context(), append([]string{"surge"}, args...), &out, &out); err == nil || !strings.Contains(err.Error(), args[0]) {

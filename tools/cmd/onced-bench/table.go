@@ -19,8 +19,8 @@ func jsonPrinter(w io.Writer) printer {
 }
 
 const (
-	headFormat = "%-6s %11s %10s %9s %9s %9s %9s %10s %10s %8s  %s\n"
-	rowFormat  = "%-6s %11d %10.0f %9.2f %9.2f %9.2f %9.2f %10s %10s %8s  %s\n"
+	headFormat = "%-6s %11s %10s %9s %9s %9s %9s %10s %10s %8s %8s  %s\n"
+	rowFormat  = "%-6s %11d %10.0f %9.2f %9.2f %9.2f %9.2f %10s %10s %8s %8s  %s\n"
 )
 
 // tablePrinter prints each cell as a row. Columns have a fixed width, so that a row can
@@ -31,12 +31,12 @@ func tablePrinter(w io.Writer) printer {
 		if !headed {
 			headed = true
 			if _, err := fmt.Fprintf(w, headFormat, "work", "connections", "ops/s", "p50 ms", "p99 ms", "p99.9 ms",
-				"max ms", "client CPU", "server CPU", "other %", "failures"); err != nil {
+				"max ms", "client CPU", "server CPU", "other %", "disk kB", "failures"); err != nil {
 				return err
 			}
 		}
 		_, err := fmt.Fprintf(w, rowFormat, c.Work, c.Connections, c.PerSecond, c.P50, c.P99, c.P999, c.Max,
-			optional("%.4f", c.ClientCPU), optional("%.4f", c.ServerCPU), optional("%.0f", c.OtherBusy), formatFailures(c.Failures))
+			optional("%.4f", c.ClientCPU), optional("%.4f", c.ServerCPU), optional("%.0f", c.OtherBusy), optional("%.1f", c.Disk), formatFailures(c.Failures))
 		return err
 	}
 }

@@ -70,7 +70,7 @@ func (s *System) connectNATS(ctx context.Context, urls string, options ...nats.O
 	if err != nil {
 		return c, fmt.Errorf("connect to NATS: %w", err)
 	}
-	stream, err := jetstream.New(client)
+	stream, err := jetstream.New(client, jetstream.WithPublishAsyncMaxPending(math.MaxInt)) // the callers limit what is in flight
 	if err != nil {
 		client.Close()
 		return c, fmt.Errorf("open JetStream: %w", err)
@@ -111,6 +111,26 @@ func (c natsConn) Create(ctx context.Context, key string, value []byte) ([]byte,
 		return nil, false, fmt.Errorf("get key: %w", err)
 	}
 	return entry.Value(), false, nil
+}
+
+// CreateAll sends all keys before it waits for any. nats.go has no faster call in which each key succeeds or fails by itself.
+func (c natsConn) CreateAll(ctx context.Context, keys []string, values [][]byte) (err error) {
+	acks := make([]jetstream.PubAckFuture, len(keys))
+	for i, key := range keys {
+		if acks[i], err = c.stream.PublishAsync("$KV."+natsBucket+"."+key, values[i], jetstream.WithExpectLastSequencePerSubject(0)); err != nil {
+			return fmt.Errorf("publish key: %w", err)
+		}
+	}
+	for _, ack := range acks {
+		select {
+		case <-ack.Ok():
+		case refusal := <-ack.Err():
+			err = fmt.Errorf("create key: %w", refusal)
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}
+	return err
 }
 
 // retryingNATS is the connection for failover. The bucket's own Create gives up after two retries.

@@ -36,6 +36,7 @@ type Peer struct {
 	Failover string // when a new leader takes over, and what the client does until then; empty for one node
 	OnHosts  bool   // whether StartOn can run each node in a network namespace
 	Expiry   string // how keys expire; empty if the comparison gives it no TTL
+	Batch    string // how one call stores many keys; empty if its Conn is no Batcher
 
 	// TTL is how long keys last in the systems that are started from now on. 0 means for ever.
 	TTL time.Duration
@@ -56,6 +57,7 @@ var All = []Peer{
 		Setting:  "NATS JetStream, three nodes, key-value bucket of three replicas, sync_interval always; update at revision 0, and get where the key exists",
 		Failover: "election timeout 4 to 9 s, heartbeats every second; nats.go with all URLs, which publishes again every 250 ms while nobody takes it",
 		Expiry:   "the bucket has that TTL, which also drops the values",
+		Batch:    "asynchronous publishes to the bucket's stream that expect the sequence number 0, and then a wait for all acknowledgements",
 	}, {
 		Name: "postgres", install: findPostgres, start: startPostgres,
 		Setting: fmt.Sprintf("PostgreSQL, one node, synchronous_commit on; one pgxpool of %d connections; INSERT … ON CONFLICT DO NOTHING RETURNING, and SELECT on a conflict", poolSize),
@@ -90,6 +92,12 @@ type Conn interface {
 	Create(ctx context.Context, key string, value []byte) (kept []byte, created bool, err error)
 	// Close closes the connection.
 	Close()
+}
+
+// Batcher is a Conn that can store many keys in one call.
+type Batcher interface {
+	// CreateAll stores each value under its key, unless the key has a value. That is an error.
+	CreateAll(ctx context.Context, keys []string, values [][]byte) error
 }
 
 // System is a running peer.
@@ -182,6 +190,10 @@ func (c *sharedConns) close() {
 type sharedConn struct{ Conn }
 
 func (sharedConn) Close() {}
+
+func (c sharedConn) CreateAll(ctx context.Context, keys []string, values [][]byte) error {
+	return c.Conn.(Batcher).CreateAll(ctx, keys, values)
+}
 
 // awaitReady waits until every node accepts a create.
 func (s *System) awaitReady(ctx context.Context) error {

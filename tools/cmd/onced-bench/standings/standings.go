@@ -20,6 +20,7 @@ type Cell struct {
 	PerSecond            float64
 	P50, P99, P999       float64  // milliseconds
 	ServerCPU, ClientCPU *float64 // seconds per 1,000 operations; nil if not measured
+	Disk                 *float64 // kB that the servers wrote for one operation; nil if not measured
 }
 
 // Spread is the median, minimum and maximum of several rounds.
@@ -45,7 +46,7 @@ type Row struct {
 	Work        string
 	Connections int
 
-	PerSecond, P50, P99, P999, ServerCPU, ClientCPU Spread
+	PerSecond, P50, P99, P999, ServerCPU, ClientCPU, Disk Spread
 	// Ratio is the throughput in relation to that of the reference in the same round.
 	Ratio Spread
 }
@@ -117,6 +118,7 @@ func rowOf(cells []Cell, reference string, r Row) (Row, bool) {
 	r.P999 = spread(func(c Cell) *float64 { return &c.P999 })
 	r.ServerCPU = spread(func(c Cell) *float64 { return c.ServerCPU })
 	r.ClientCPU = spread(func(c Cell) *float64 { return c.ClientCPU })
+	r.Disk = spread(func(c Cell) *float64 { return c.Disk })
 	r.Ratio = SpreadOf(ratios)
 	return r, len(own) > 0
 }
@@ -124,14 +126,14 @@ func rowOf(cells []Cell, reference string, r Row) (Row, bool) {
 // WriteTable writes a line for each row, with the median, minimum and maximum of the
 // rounds.
 func WriteTable(w io.Writer, rows []Row) error {
-	const format = "%-7s %11s  %-10s %22s %18s %20s %20s %22s %22s %17s\n"
+	const format = "%-7s %11s  %-10s %22s %18s %20s %20s %22s %22s %18s %17s\n"
 	if _, err := fmt.Fprintf(w, format, "work", "connections", "system", "ops/s", "p50 ms", "p99 ms", "p99.9 ms",
-		"server CPU", "client CPU", "to onced"); err != nil {
+		"server CPU", "client CPU", "disk kB", "to onced"); err != nil {
 		return err
 	}
 	for _, r := range rows {
 		if _, err := fmt.Fprintf(w, format, r.Work, strconv.Itoa(r.Connections), r.System, formatSpread(r.PerSecond, 0), formatSpread(r.P50, 2),
-			formatSpread(r.P99, 2), formatSpread(r.P999, 2), formatSpread(r.ServerCPU, 3), formatSpread(r.ClientCPU, 3), formatSpread(r.Ratio, 2)); err != nil {
+			formatSpread(r.P99, 2), formatSpread(r.P999, 2), formatSpread(r.ServerCPU, 3), formatSpread(r.ClientCPU, 3), formatSpread(r.Disk, 1), formatSpread(r.Ratio, 2)); err != nil {
 			return err
 		}
 	}
@@ -154,7 +156,7 @@ func formatSpread(s Spread, decimals int) string {
 func WriteCSV(w io.Writer, cells []Cell) error {
 	out := csv.NewWriter(w)
 	lines := [][]string{{"system", "round", "work", "connections", "operations_per_second", "p50_ms", "p99_ms", "p999_ms",
-		"server_cpu_seconds_per_1000", "client_cpu_seconds_per_1000"}}
+		"server_cpu_seconds_per_1000", "client_cpu_seconds_per_1000", "disk_kb_per_operation"}}
 	number := func(v *float64) string {
 		if v == nil {
 			return ""
@@ -163,7 +165,7 @@ func WriteCSV(w io.Writer, cells []Cell) error {
 	}
 	for _, c := range cells {
 		lines = append(lines, []string{c.System, strconv.Itoa(c.Round), c.Work, strconv.Itoa(c.Connections), number(&c.PerSecond),
-			number(&c.P50), number(&c.P99), number(&c.P999), number(c.ServerCPU), number(c.ClientCPU)})
+			number(&c.P50), number(&c.P99), number(&c.P999), number(c.ServerCPU), number(c.ClientCPU), number(c.Disk)})
 	}
 	if err := out.WriteAll(lines); err != nil {
 		return fmt.Errorf("write cells: %w", err)

@@ -27,7 +27,7 @@ func TestSpreadOf(t *testing.T) {
 func measured() []Cell {
 	cpu := 0.5
 	return []Cell{
-		{System: "onced", Round: 1, Work: "new", Connections: 16, PerSecond: 100, P50: 1, P99: 2, P999: 3, ServerCPU: &cpu},
+		{System: "onced", Round: 1, Work: "new", Connections: 16, PerSecond: 100, P50: 1, P99: 2, P999: 3, ServerCPU: &cpu, Disk: new(7.5)},
 		{System: "etcd", Round: 1, Work: "new", Connections: 16, PerSecond: 50, P50: 2},
 		{System: "etcd", Round: 2, Work: "new", Connections: 16, PerSecond: 60, P50: 4},
 		{System: "onced", Round: 2, Work: "new", Connections: 16, PerSecond: 300, P50: 3, P99: 2, P999: 3, ServerCPU: &cpu},
@@ -57,7 +57,7 @@ func TestTableAndCSV(t *testing.T) {
 	if err := WriteTable(&table, Summarize(measured(), "onced")); err != nil {
 		t.Fatal(err)
 	}
-	for _, want := range []string{"200 (100–300)", "0.35 (0.20–0.50)", " - "} {
+	for _, want := range []string{"200 (100–300)", "0.35 (0.20–0.50)", " 7.5 ", " - "} {
 		if !strings.Contains(table.String(), want) {
 			t.Errorf("table has no %q:\n%s", want, table.String())
 		}
@@ -65,7 +65,7 @@ func TestTableAndCSV(t *testing.T) {
 	if err := WriteCSV(&lines, measured()); err != nil {
 		t.Fatal(err)
 	}
-	if got := lines.String(); strings.Count(got, "\n") != 6 || !strings.Contains(got, "etcd,2,new,16,60,4,0,0,,\n") {
+	if got := lines.String(); strings.Count(got, "\n") != 6 || !strings.Contains(got, "etcd,2,new,16,60,4,0,0,,,\n") {
 		t.Errorf("CSV:\n%s", got)
 	}
 }
