@@ -22,7 +22,7 @@ func TestTheDocumentsNameFlagsThatExist(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	exist := map[string]bool{"wipe": true, "secure": true, "balancer": true, "thorough": true, "orders": true, "for": true, "clients": true, "duration": true, "cacert": true, "data-urlencode": true, "retry": true, "retry-connrefused": true, "retry-all-errors": true, "retry-delay": true, "max-time": true, "fail": true, "build": true, "volumes": true, "rm": true, "all": true, "plot": true, "than": true, "no-build-isolation": true, "flags": true, "icsv": true, "ifs": true, "ojsonl": true, "no-auto-unflatten": true, "seq": true, "cascade": true, "ignore-not-found": true} // flags of our scripts, curl, docker, kubectl, pip, skopeo, Miller and jq
+	exist := map[string]bool{"wipe": true, "secure": true, "balancer": true, "thorough": true, "orders": true, "for": true, "clients": true, "duration": true, "cacert": true, "data-binary": true, "data-urlencode": true, "retry": true, "retry-connrefused": true, "retry-all-errors": true, "retry-delay": true, "max-time": true, "fail": true, "build": true, "volumes": true, "rm": true, "all": true, "plot": true, "than": true, "no-build-isolation": true, "flags": true, "icsv": true, "ifs": true, "ojsonl": true, "no-auto-unflatten": true, "seq": true, "cascade": true, "ignore-not-found": true} // flags of our scripts, curl, docker, kubectl, pip, skopeo, Miller and jq
 	var collect func(*kong.Node)
 	collect = func(n *kong.Node) {
 		for _, f := range n.Flags {
