@@ -43,7 +43,7 @@ type cell struct {
 	// OtherBusy is the share of the machine's CPU time that neither the client nor the
 	// servers used, in percent; null if not measured.
 	OtherBusy *float64 `json:"other_busy_percent"`
-	// Disk is what all servers together wrote to disk for one operation, in kB; null if not measured.
+	// Disk is what any process wrote to the disk of the servers, for one operation, in kB; null if not measured.
 	Disk *float64 `json:"disk_kb_per_operation"`
 }
 

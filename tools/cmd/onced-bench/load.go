@@ -46,6 +46,7 @@ type bench struct {
 	options   loadOptions
 	addrs     []string
 	pids      []int
+	dir       string     // on the disk of the servers, or empty
 	generator *generator // makes the requests
 	recorded  [][]byte   // responses to keys 0 and up, to compare replays with
 	file      *cert.File // the CA and secret of a cluster that speaks TLS; nil for plain text

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -67,6 +68,7 @@ func (l *localCommand) Run(ctx context.Context, to streams) error {
 	}
 	return l.withCluster(ctx, to, func(c *localCluster) error {
 		b := newBench(l.loadOptions, c.addrs(), c.pids())
+		b.dir = cmp.Or(l.Dir, os.TempDir())
 		if l.TLS {
 			token, err := c.createToken(ctx, "client")
 			if err != nil {

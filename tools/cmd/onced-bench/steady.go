@@ -4,11 +4,13 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"math"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -136,6 +138,7 @@ func (l *localCommand) createUntil(ctx context.Context, to streams, ttl time.Dur
 	options.ServeArg = l.flagsWithTTL(ttl)
 	err = options.withCluster(ctx, to, func(c *localCluster) error {
 		b := newBench(l.loadOptions, c.addrs(), c.pids())
+		b.dir = cmp.Or(l.Dir, os.TempDir())
 		lag := &removalLag{node: c.nodes[0], ttl: ttl}
 		b.options.Warmup, b.options.Duration = 0, l.Expiry+l.Warmup
 		if _, err := b.runPeriod(ctx, c, lag, 1, connections); err != nil {

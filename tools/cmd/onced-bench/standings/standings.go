@@ -20,7 +20,7 @@ type Cell struct {
 	PerSecond            float64
 	P50, P99, P999       float64  // milliseconds
 	ServerCPU, ClientCPU *float64 // seconds per 1,000 operations; nil if not measured
-	Disk                 *float64 // kB that the servers wrote for one operation; nil if not measured
+	Disk                 *float64 // kB written for one operation; nil if not measured
 }
 
 // Spread is the median, minimum and maximum of several rounds.
