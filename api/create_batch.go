@@ -67,7 +67,7 @@ func (s *server) readLines(x *exchange) (lines []batchLine, _ error) {
 	if checkMediaType(x.r.Header, batchTypes) != nil {
 		return nil, protocol.UnsupportedMediaType.With("send the batch as " + protocol.BatchMedia + ", in UTF-8, without Content-Encoding")
 	}
-	body, err := s.readBody(x, protocol.MaxBatchBytes)
+	body, err := s.readBody(x, s.maxBody(x))
 	if err != nil {
 		return nil, err
 	}

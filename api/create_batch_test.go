@@ -191,6 +191,15 @@ func TestABatchAsPeopleSaveIt(t *testing.T) {
 	})
 }
 
+func TestAnOperatorsBatchMayBeLongerThanOneCreate(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		nodes, _ := serveCluster(t, 1)
+		s := newService(t, func(c *Config) { c.Cluster, c.MaxBody = nodes[0], 100 })
+		token := "Bearer " + s.send("POST", "/v1/tokens", `{"name":"admin","role":"operator"}`).secret(201)
+		s.send("POST", protocol.BatchPath+"?namespace=shop", strings.Join(newKeyLines("k", 4), "\n"), "Content-Type", protocol.BatchMedia, "Authorization", token).wantsStatuses(201, 201, 201, 201)
+	})
+}
+
 func TestTheLargestBatchesKeepTheirOrder(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		nodes, apis := serveCluster(t, 3)

@@ -75,7 +75,7 @@ func (s *server) confirmOperator(x *exchange) error {
 		return nil
 	}
 	// Read the body first. Otherwise the caller could hold it back, and send it after a revocation.
-	body, err := s.readBody(x, s.cfg.MaxBody)
+	body, err := s.readBody(x, s.maxBody(x))
 	if err != nil {
 		return err
 	}

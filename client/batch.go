@@ -71,6 +71,11 @@ type batch struct {
 	abort     context.CancelFunc
 }
 
+// overlaps reports whether q is a create that could share a batch.
+func (c *Client) overlaps(q *request) bool {
+	return q.path == createPath && c.ownsConnections && c.creating.Load() > 1
+}
+
 func (b *batcher) isOffered() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
