@@ -135,7 +135,7 @@ func (c *caller) createdAll(creates []client.Create) []client.CreateOutcome {
 
 func TestCreatesAreSentSinglyIfAProxyTakesNoBatch(t *testing.T) {
 	t.Parallel()
-	for _, status := range []int{200, 403, 404, 413} {
+	for _, status := range []int{200, 204, 403, 404, 413} {
 		virtual.Test(t, func(t *testing.T) {
 			var refused atomic.Int64
 			c := inBatches.dial(t, []string{behind(t, func(w http.ResponseWriter, _ *http.Request, _ http.Handler) {
@@ -283,6 +283,32 @@ func TestCreateResourcesRepeatsOnlyTheLinesThatNeedIt(t *testing.T) {
 		}
 		mu.Unlock()
 	})
+}
+
+func TestCreatesThatAreSentSinglyAfterALostBatch(t *testing.T) {
+	t.Parallel()
+	for _, outage := range []bool{false, true} {
+		virtual.Test(t, func(t *testing.T) {
+			nodes := startNodes(t, 1, api.Config{})
+			ownNodes.Store(t, nodes[0].url)
+			var batches atomic.Int64
+			c := &caller{t, context.Background(), dial(t, []string{behind(t, func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+				if batches.Add(1) == 1 {
+					node.ServeHTTP(httptest.NewRecorder(), r)
+					panic(http.ErrAbortHandler)
+				}
+				if outage {
+					nodes[0].kill()
+				}
+				http.NotFound(w, r)
+			})})}
+			for i, o := range c.c.CreateResources(c.ctx, numbered(3)) {
+				if outage && !c.refused("create", o.Err, client.ErrUnavailable).Ambiguous || !outage && (o.Err != nil || !o.Replayed) {
+					t.Errorf("create %d, which is stored: %+v, %#v", i, o.CreateResult, o.Err)
+				}
+			}
+		})
+	}
 }
 
 func TestCreateResourcesStopsInAnOutage(t *testing.T) {

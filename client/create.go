@@ -79,6 +79,7 @@ func (c *Client) CreateResource(ctx context.Context, data any, o CreateOptions) 
 type creation struct {
 	key, avoid  string
 	value, body []byte // the data, and the whole request
+	ambiguous   bool   // a batch may have stored it, before it was left to be sent singly
 	CreateOutcome
 }
 
@@ -147,7 +148,7 @@ func (one *creation) decode(response *nodeResponse) error {
 // fail sets the error of the create, which may be nil.
 func (one *creation) fail(err error) {
 	if e, ok := errors.AsType[*Error](err); ok {
-		e.Key = one.key
+		e.Key, e.Ambiguous = one.key, e.Ambiguous || one.ambiguous
 	}
 	one.Err = explainOlderNode(err)
 }

@@ -49,7 +49,7 @@ func (c *Client) CreateResources(ctx context.Context, creates []Create) []Create
 		}
 		for _, one := range valid { // left over, because the nodes take no such batch, or none responds
 			if stopped != nil {
-				one.fail(noResponse("the create was not sent, because an earlier one has failed", stopped, hadNoEffect))
+				one.fail(noResponse("the create was given up, because an earlier one has failed", stopped, hadNoEffect))
 			} else if c.create(ctx, one); isWorthRetrying(one.Err) {
 				stopped = one.Err
 			}
@@ -103,7 +103,10 @@ func (c *Client) createTogether(ctx context.Context, open []*creation) (singly [
 	if !ok {
 		return nil, nil
 	}
-	if !failed.Ambiguous && (failed.isLocal() || failed.Status == http.StatusRequestEntityTooLarge) {
+	if failed.isLocal() || failed.Status == http.StatusRequestEntityTooLarge {
+		for _, one := range open {
+			one.ambiguous = failed.Ambiguous
+		}
 		return open, nil
 	}
 	for _, one := range open {

@@ -333,6 +333,15 @@ class Many(Case):
             self.assertEqual(data_of(self.onced.create_resources(map(Create, range(3)))), [0, 1, 2])
         self.assertEqual(self.proxy.singles, [0, 1, 2] * 2)
 
+    def test_creates_of_a_lost_batch_are_not_called_unsent(self):
+        def refuse_and_freeze(handler):
+            self.proxy.frozen = True
+            handler.respond(404)
+
+        self.proxy.faults += [Handler.break_off, refuse_and_freeze]
+        _, *errors = Onced([self.proxy.address], timeout="2s").create_resources(map(Create, range(4)))
+        self.assertEqual([(type(error), "not sent" in str(error)) for error in errors], [(Unavailable, False)] * 3)
+
     def test_batch_leaves_a_node_that_hangs(self):
         self.proxy.frozen, onced = True, Onced([self.proxy.address, nodes[1]], timeout="1h")
         for _ in range(2):

@@ -139,18 +139,23 @@ class BatchingCluster(Cluster):
     def create_all(self, bodies: dict[int, bytes]) -> dict[int, Reply | OncedError]:
         """Make creates in their order, as one batch if possible. Return the result of each under its number."""
         results: dict[int, Reply | OncedError] = {}
+        batch = Call("POST", "/create", b"".join(bodies.values()), send=functools.partial(self._send_missing, bodies, results))
         if not is_patched():
             with contextlib.suppress(_Refused):
                 try:
-                    self.run(Call("POST", "/create", b"".join(bodies.values()), send=functools.partial(self._send_missing, bodies, results)))
+                    self.run(batch)
                 except OncedError as error:
                     return {number: results.get(number, error) for number in bodies}
         timeout: OncedError | None = None
         for number, body in bodies.items():
             if number not in results:
                 try:
-                    results[number] = skipped_after(timeout) if timeout else self.request("POST", "/create", body)
+                    if timeout:  # a try of the batch may have stored the create
+                        results[number] = timeout if batch.failures.ambiguous else skipped_after(timeout)
+                    else:
+                        results[number] = self.request("POST", "/create", body)
                 except OncedError as error:
+                    error._ambiguous |= batch.failures.ambiguous
                     results[number], timeout = error, None if is_final(error) else error
         return results
 
