@@ -63,6 +63,12 @@ func (q *quota) reclaim() {
 	}
 }
 
+func (q *quota) dropSwept() {
+	if err := q.state.DropSwept(q.context); err != nil && q.context.Err() == nil {
+		q.log.Warn("the space of expired keys could not be freed", "error", err)
+	}
+}
+
 // minTrim is the size of one file of the log, which is deleted as a whole.
 const minTrim = 16 << 20
 

@@ -336,7 +336,7 @@ func (s *State) failed() error {
 	return nil
 }
 
-// Size, Reclaim, Purge, Flushed and Compactions call the live Store, which documents them.
+// Size, Reclaim, DropSwept, Purge, Flushed and Compactions call the live Store, which documents them.
 func (s *State) Size() int64 {
 	return s.fromLive(func(live *openedStore) int64 { return live.data.Size() })
 }
@@ -347,6 +347,15 @@ func (s *State) Reclaim(ctx context.Context, target int64, minShare float64) err
 			return nil
 		}
 		return live.data.Reclaim(ctx, target, minShare)
+	})
+}
+
+func (s *State) DropSwept(ctx context.Context) error {
+	return s.fromLive(func(live *openedStore) error {
+		if live.damaged {
+			return nil
+		}
+		return live.data.DropSwept(ctx)
 	})
 }
 

@@ -41,6 +41,35 @@ func (p *Pebble) Reclaim(ctx context.Context, target int64, minShare float64) er
 	return nil
 }
 
+// minSweptFiles is how many files of deletions a table collects before DropSwept compacts them.
+const minSweptFiles = 8
+
+// DropSwept frees the space of a table that loses its keys in their order, like the index of expiry times. Each flush writes
+// a file with only such deletions (split.go). As those files overlap no others in L0, Pebble would wait for 500 of them, and
+// keep the keys that they delete: 1.3 GB at 1,000 expiring resources a second. Their compaction writes almost nothing.
+func (p *Pebble) DropSwept(ctx context.Context) error {
+	levels, err := p.db.SSTables(pebble.WithProperties(), pebble.WithKeyRangeFilter([]byte{0}, []byte{firstInGeneration}))
+	if err != nil {
+		return storeError("list store files", err)
+	}
+	bounds := map[byte][][]byte{} // by table: the first and the last key of each such file
+	for _, file := range levels[0] {
+		if first := file.Smallest.UserKey; file.Properties.NumDeletions == file.Properties.NumEntries {
+			bounds[first[0]] = append(bounds[first[0]], first, file.Largest.UserKey)
+		}
+	}
+	for _, keys := range bounds {
+		if len(keys) < 2*minSweptFiles {
+			continue
+		}
+		after := append(bytes.Clone(slices.MaxFunc(keys, bytes.Compare)), 0)
+		if err := p.db.Compact(ctx, slices.MinFunc(keys, bytes.Compare), after, false); err != nil {
+			return storeError("compact store", err)
+		}
+	}
+	return nil
+}
+
 // deletedShare estimates which share of the keys is deleted, in the files that overlap table.
 func deletedShare(table pebble.SSTableInfo, all []pebble.SSTableInfo) float64 {
 	if table.Properties.NumRangeDeletions > 0 { // one of them deletes a whole generation

@@ -55,3 +55,31 @@ func TestReclaimFreesTheSpaceOfDeletedKeys(t *testing.T) {
 		})
 	}
 }
+
+func TestASweptTableDoesNotGrow(t *testing.T) {
+	const keysPerFlush = 500
+	p := openPebble(t, "db", PebbleOptions{FS: vfs.NewMem()})
+	var keys [][]byte
+	live := func() uint64 { return p.db.Metrics().Table.Local.LiveSize }
+	var oneFlush uint64
+	for flush := range 60 {
+		b := p.Batch()
+		for _, key := range keys {
+			b.Delete(key)
+		}
+		keys = nil
+		for range keysPerFlush {
+			keys = append(keys, fmt.Appendf(nil, "d%03d%s", flush, rand.Text()))
+			b.Set(keys[len(keys)-1], nil)
+		}
+		b.Set([]byte("m"), []byte{byte(flush)}) // as with each log entry
+		check(t, b.Commit())
+		check(t, p.Sync())
+		check(t, p.DropSwept(t.Context()))
+		if flush == 0 {
+			oneFlush = live()
+		} else if live() > 3*minSweptFiles*oneFlush {
+			t.Fatalf("after %d flushes the store has %d bytes, and its keys %d", flush, live(), oneFlush)
+		}
+	}
+}

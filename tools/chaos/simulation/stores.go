@@ -215,6 +215,9 @@ func (o *openStore) Compactions() int64 { return 0 }
 // Scrub implements state.Store.
 func (o *openStore) Scrub(func(int) error, func(error)) error { return nil }
 
+// DropSwept implements state.Store.
+func (o *openStore) DropSwept(context.Context) error { return nil }
+
 // Reclaim implements state.Store.
 func (o *openStore) Reclaim(context.Context, int64, float64) error { return nil }
 
