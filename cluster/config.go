@@ -41,7 +41,7 @@ type Config struct {
 	LogStore         string        `group:"Tuning:" hidden:"" default:"wal" enum:"wal,bolt" help:"Raft log storage for a new data directory: \"wal\" (raft-wal) or the slower \"bolt\" (raft-boltdb). An existing data directory keeps its current log storage."`
 	SnapshotEntries  uint64        `group:"Tuning:" hidden:"" default:"8192" help:"Number of new Raft log entries that triggers a snapshot: 1 to 1048576."`
 	SnapshotInterval time.Duration `group:"Tuning:" hidden:"" default:"10s" help:"How often the node checks whether to take a snapshot: 100ms to 1h. Random jitter makes each interval up to twice as long."`
-	TrailingLogs     uint64        `group:"Tuning:" hidden:"" name:"trailing-entries" default:"65536" help:"Number of Raft log entries kept after a snapshot so that lagging followers can catch up: 1 to 1048576. With --max-store, fewer may be kept. A follower that is further behind receives a full snapshot."`
+	TrailingLogs     uint64        `group:"Tuning:" hidden:"" name:"trailing-entries" default:"65536" help:"Number of Raft log entries kept after a snapshot so that lagging followers can catch up: 1 to 1048576. Fewer are kept if they exceed 4 GiB, or a quarter of --max-store if that is set. A follower that is further behind receives a full snapshot."`
 	MaxClockSkew     time.Duration `group:"Tuning:" hidden:"" default:"1s" help:"Maximum expected error of this node's clock. If a key is this close to expiring, the node forwards that key's retries to the leader instead of replaying the response itself."`
 
 	// RequestTimeout bounds how long a request waits for a leader and its commit. Default 10 s.

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"sync/atomic"
 	"time"
 
@@ -72,8 +73,11 @@ func (q *quota) dropSwept() {
 // minTrim is the size of one file of the log, which is deleted as a whole.
 const minTrim = 16 << 20
 
-// trimLog keeps raft's log below a quarter of Config.MaxStore. Raft limits only the number of entries, and
-// the log has a second copy of each response: with 300 KB each, the default is 10 GB.
+// defaultTrim takes the place of an eighth of Config.MaxStore if that is not set.
+const defaultTrim = 2 << 30
+
+// trimLog keeps raft's log below a quarter of Config.MaxStore, or below 4 GiB. Raft limits only the number of entries, and
+// the log has a second copy of each response: with batches of 300 KB, its default is 20 GB.
 //
 // Each time the log has grown by an eighth of MaxStore, trimLog drops the entries from before that growth.
 // With a MaxStore of 8 GiB, the log then has 1 to 2 GiB. A follower that is further behind gets a snapshot.
@@ -82,7 +86,7 @@ func (q *quota) trimLog() {
 	if q.trimmedIndex == 0 { // the node has just started
 		q.trimmedIndex = q.raft.LastIndex()
 	}
-	if appended-q.trimmedBytes < max(q.cfg.MaxStore/8, minTrim) {
+	if appended-q.trimmedBytes < max(cmp.Or(q.cfg.MaxStore/8, defaultTrim), minTrim) {
 		return
 	}
 	last := q.raft.LastIndex()

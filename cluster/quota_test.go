@@ -84,8 +84,9 @@ func TestTrimmingNeverEmptiesTheLog(t *testing.T) {
 		c := startCluster(t, 1, nil)
 		c.read(0, "k")
 		n := c.nodes[0]
-		n.quota.trimmedBytes = -minTrim // it has grown by that much before the first call
-		n.quota.trimLog()
+		q := &quota{process: n.process, raft: n.raft, logs: n.storage.logs}
+		q.trimmedBytes = -defaultTrim // it has grown by that much before the first call
+		q.trimLog()
 		if first, _ := n.storage.logs.FirstIndex(); first != n.raft.LastIndex() {
 			t.Errorf("the log begins with entry %d, want %d", first, n.raft.LastIndex())
 		}
