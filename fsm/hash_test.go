@@ -64,6 +64,7 @@ func TestHashCoversEveryField(t *testing.T) {
 		"onced.fsm.v1.Resource.expires_at":       true,
 		"onced.fsm.v1.Outcome.repeated":          true, // never remembered
 		"onced.fsm.v1.Outcome.expired_resources": true,
+		"onced.fsm.v1.Outcome.outcomes":          true,
 		"onced.fsm.v1.Outcome.reason":            true,
 		"onced.fsm.v1.Outcome.count":             true,
 		"onced.fsm.v1.Outcome.former":            true,

@@ -39,7 +39,7 @@ func TestOtherWorkPassesTheRequestsThatAwaitATurn(t *testing.T) {
 func nextRound(turns *Turns, waited time.Duration) (round string) {
 	var waiters []*waiter
 	for range 20 {
-		waiters = append(waiters, new(waiter))
+		waiters = append(waiters, &waiter{turns: 1})
 		turns.line.join(waiters[len(waiters)-1])
 	}
 	turns.line.clock, turns.line.servedAt = turns.line.clock+waited, time.Now()
@@ -107,8 +107,8 @@ func TestANewLineHasNotGrownBefore(t *testing.T) {
 	var l line
 	l.clock += growthGap // of rounds for which nobody had to wait
 	for range 2 {
-		l.join(new(waiter))
-		l.join(new(waiter))
+		l.join(&waiter{turns: 1})
+		l.join(&waiter{turns: 1})
 		l.clock += growthTime / 2
 	}
 	if l.delay().growing {
