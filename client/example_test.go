@@ -466,3 +466,25 @@ func ExampleClient_Do_declined() {
 	fmt.Println(err)
 	// Output: nothing was done: the card was declined
 }
+
+// Each create has its own outcome.
+func ExampleClient_CreateResources() {
+	ctx := context.Background()
+	c, err := client.New(client.Config{Nodes: []string{"127.0.0.1:8001", "127.0.0.1:8002", "127.0.0.1:8003"}})
+	if err != nil {
+		log.Fatal(err)
+	}
+	defer c.CloseIdleConnections()
+	for _, outcome := range c.CreateResources(ctx, []client.Create{
+		{Data: "first", CreateOptions: client.CreateOptions{Key: "event-1"}},
+		{Data: "second", CreateOptions: client.CreateOptions{Key: "event-2"}},
+	}) {
+		if outcome.Err != nil {
+			log.Fatal(outcome.Err)
+		}
+		fmt.Println(string(outcome.Data), outcome.Replayed)
+	}
+	// Output:
+	// "first" false
+	// "second" false
+}
