@@ -39,8 +39,6 @@ type readiness struct {
 	hasState atomic.Bool   // the node has caught up at least once, in this run or an earlier one
 	removed  atomic.Bool   // a peer said that this node was removed, and no leader was heard since
 
-	oldReleaseLog sync.Once
-
 	mu          sync.Mutex
 	caughtUp    bool
 	leaderIndex uint64    // the last entry that the leader had applied at heardAt
@@ -195,7 +193,6 @@ func (n *Node) Ready() error {
 		return err
 	}
 	if meta.FeatureLevel < fsm.OldestLevel {
-		n.ready.oldReleaseLog.Do(func() { n.log.Warn(ErrOldRelease.Error()) })
 		return ErrOldRelease
 	}
 	return n.checkLeaderRelease()
