@@ -2,9 +2,14 @@ package fsm
 
 import (
 	"encoding/binary"
+	"encoding/hex"
 	"fmt"
+	"math/rand/v2"
 	"runtime"
+	"sync/atomic"
 	"testing"
+
+	"github.com/cockroachdb/pebble/v2/vfs"
 
 	"github.com/onced/onced/fsm/store"
 )
@@ -242,4 +247,66 @@ func (c *costs) report(n int) {
 	commands := float64(c.N * n)
 	c.ReportMetric(float64(c.allocations+mallocs()-c.from)/commands, "allocs/command")
 	c.ReportMetric(float64(c.Elapsed().Nanoseconds())/commands, "ns/command")
+}
+
+// BenchmarkSteadyCreates stores 10,000 resources in each simulated second, and sweeps their keys after 15 s. Give it
+// -benchtime 6000x, or nothing is swept or compacted.
+func BenchmarkSteadyCreates(b *testing.B) {
+	const perEntry = 100
+	for _, namespaces := range []int{1, 10_000} {
+		b.Run(fmt.Sprint(namespaces, " namespaces"), func(b *testing.B) {
+			var written atomic.Int64
+			p, err := store.OpenPebble(b.TempDir(), store.PebbleOptions{FS: countingFS{vfs.Default, &written}})
+			if err != nil {
+				b.Fatal(err)
+			}
+			defer p.Close()
+			r := &rig{TB: b, store: p, now: start}
+			r.reopen()
+			r.apply(&Command{Kind: Kind_FEATURE_LEVEL, Level: FollowLevel}, bindCommand())
+			random := rand.NewChaCha8([32]byte{})
+			for n := 0; b.Loop(); r.now += 10 {
+				commands := []*Command{expire(2 * perEntry)}
+				for range perEntry {
+					noise := make([]byte, 200)
+					random.Read(noise)
+					n++
+					commands = append(commands, &Command{
+						Kind: Kind_CREATE, Surface: Surface_SURFACE_CREATE, Namespace: fmt.Sprint("ns", n%namespaces), Key: hex.EncodeToString(noise[:16]),
+						RequestId: noise[16:32], Fingerprint: noise[32:64], Ttl: 15_000, Resource: NewResource(hex.AppendEncode(nil, noise)),
+					})
+				}
+				if o := r.apply(commands...)[perEntry]; o.Code != Code_CREATED {
+					b.Fatal(brief(o))
+				}
+				if n%600_000 == 0 && p.DropSwept(b.Context()) != nil { // as a node does once a minute
+					b.Fatal("the swept keys stay")
+				}
+			}
+			b.ReportMetric(float64(b.Elapsed().Nanoseconds())/float64(b.N*perEntry), "ns/create")
+			b.ReportMetric(float64(written.Load())/float64(b.N*perEntry), "written-B/create")
+			b.ReportMetric(float64(p.Size())/float64(b.N*perEntry), "stored-B/create")
+		})
+	}
+}
+
+// countingFS counts the bytes that are written to new files.
+type countingFS struct {
+	vfs.FS
+	written *atomic.Int64
+}
+
+type countingFile struct {
+	vfs.File
+	written *atomic.Int64
+}
+
+func (fs countingFS) Create(name string, category vfs.DiskWriteCategory) (vfs.File, error) {
+	f, err := fs.FS.Create(name, category)
+	return countingFile{f, fs.written}, err
+}
+
+func (f countingFile) Write(b []byte) (int, error) {
+	f.written.Add(int64(len(b)))
+	return f.File.Write(b)
 }

@@ -48,7 +48,7 @@ func (t *transaction) createFresh(s slot, c *Command) (*Outcome, error) {
 		return nil, err
 	}
 	s.rec = t.completedRecord(c, response)
-	s.rec.ResourceId = id
+	s.rec.ResourceId, s.joinsList = id, true
 	o := &Outcome{Code: Code_CREATED, Record: s.rec}
 	if lastCopy := min(cmp.Or(c.NotAfter, t.meta.Time+doneTTL), maxTime); s.rec.Expired(lastCopy) {
 		err = t.remember(c, o, lastCopy+1)

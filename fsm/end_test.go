@@ -107,6 +107,15 @@ func TestASalvageShiftsNoID(t *testing.T) {
 	}
 }
 
+func TestASalvageBlocksAReplaceInABatch(t *testing.T) {
+	r := newRigAt(t, FollowLevel)
+	old := r.idOf(stores("first"))
+	loss := r.salvaged(inTables(tableResource), batchOf(stores("next"), stores("replace", replacing(old))))
+	if want := []Key{{"ns", "first"}, {"ns", "replace"}}; !slices.Equal(loss.Keys, want) {
+		t.Errorf("the loss is %+v, want the keys %v", loss, want)
+	}
+}
+
 func TestASalvageRevivesNoResource(t *testing.T) {
 	for name, lost := range map[string]func(Pair) bool{
 		"ends":      func(p Pair) bool { _, isEnd := splitEndKey(p.Key); return p.Key[0] == tableResource && isEnd },

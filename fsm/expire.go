@@ -3,6 +3,7 @@ package fsm
 import (
 	"bytes"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/onced/onced/fsm/store"
@@ -55,11 +56,33 @@ func (x *Record) AsOf(now int64) *Record {
 // the time at which they expire. An entry is "due" once that time has come. The leader asks Machine.Due whether
 // one is, and then puts an EXPIRE command into the log, which every node applies with expire.
 
-// expire handles up to c.Limit due entries, the earliest first: claims become unknown, and all else
+// dueEntry is an entry of the due index.
+type dueEntry struct {
+	Pair
+	at     int64
+	target []byte  // what expires: a key of the store, or the mark of a list. It is a part of Key
+	list   dueList // nil unless it is a due list
+}
+
+func openDueEntry(p Pair) (e dueEntry, err error) {
+	at, target, ok := splitDueKey(p.Key)
+	if !ok {
+		return e, store.Corrupt(p.Key, "its key is too short")
+	}
+	if e = (dueEntry{Pair: p, at: at, target: target}); target[0] == dueListMark {
+		e.list, err = openDueList(p)
+	}
+	return e, err
+}
+
+// count returns how many records, leases or resources e stands for.
+func (e dueEntry) count() uint32 { return uint32(max(len(e.list), 1)) }
+
+// expire handles due entries, the earliest first, until their count reaches c.Limit: claims become unknown, and all else
 // is removed. It may run late, because claims and reads check the expiry time themselves. After an
 // upgrade, each call also continues to fill the table of blocked keys (blocked.go).
 func (t *transaction) expire(c *Command) (*Outcome, error) {
-	due, err := t.dueEntries(int(c.Limit))
+	due, err := t.dueEntries(c.Limit)
 	if err != nil {
 		return nil, err
 	}
@@ -73,25 +96,32 @@ func (t *transaction) expire(c *Command) (*Outcome, error) {
 		if err := t.sweep(entry); err != nil {
 			return nil, err
 		}
-		o.Count++
+		o.Count += entry.count()
+	}
+	if slices.ContainsFunc(due, func(e dueEntry) bool { return e.list != nil }) {
+		t.noteSweptLists()
 	}
 	o.ExpiredResources = uint32(resources - t.meta.Resources)
 	return o, t.listOlderBlocked()
 }
 
-// dueEntries returns up to limit entries that are due now, and advances dueFrom past them. If that is all
+// dueEntries returns entries that are due now, until their count reaches limit, and advances dueFrom past them. If that is all
 // of them, dueFrom becomes the start of the current millisecond: more may become due in it.
-func (t *transaction) dueEntries(limit int) (due []Pair, err error) {
-	next := appendDueKey(nil, t.meta.Time, nil)
+func (t *transaction) dueEntries(limit uint32) (due []dueEntry, err error) {
+	next, count := appendDueKey(nil, t.meta.Time, nil), uint32(0)
 	for p, err := range t.batch.Scan(*t.dueFrom, dueUntil(t.meta.Time)) {
 		if err != nil {
 			return nil, err
 		}
-		if len(due) == limit {
+		if count >= limit {
 			next = bytes.Clone(p.Key)
 			break
 		}
-		due = append(due, Pair{Key: bytes.Clone(p.Key), Value: bytes.Clone(p.Value)})
+		e, err := openDueEntry(Pair{Key: bytes.Clone(p.Key), Value: bytes.Clone(p.Value)})
+		if err != nil {
+			return nil, err
+		}
+		due, count = append(due, e), count+e.count()
 	}
 	t.dueFrom = &next
 	return due, nil
@@ -100,14 +130,13 @@ func (t *transaction) dueEntries(limit int) (due []Pair, err error) {
 // dueUntil returns the end of the part of the due index that is due at now.
 func dueUntil(now int64) []byte { return appendDueKey(nil, now+1, nil) }
 
-// sweep expires what one entry of the due index names. Its key is a time and the target's store key.
-func (t *transaction) sweep(entry Pair) error {
-	key := entry.Key
-	at, target, ok := splitDueKey(key)
-	if !ok {
-		return store.Corrupt(key, "its key is too short")
-	}
+// sweep expires what one entry of the due index names.
+func (t *transaction) sweep(entry dueEntry) error {
+	key, at, target := entry.Key, entry.at, entry.target
 	switch target[0] {
+	case dueListMark:
+		t.sweepList(entry)
+		return nil
 	case tableRecord:
 		if size, ok := standaloneSize(entry.Value); ok {
 			t.removeStandalone(at, target, size)
@@ -176,18 +205,21 @@ func (m *Machine) Due(now int64) (since int64, due bool, err error) {
 	return since, due, nil
 }
 
-// SampleDue counts the entries that are due at now, the earliest first, while more returns true. It makes every
+// SampleDue counts what is due at now, the earliest first, while more returns true. It makes every
 // nth of the reads that their sweep needs, so that the leader can time an EXPIRE before it proposes one. It changes nothing.
 func (m *Machine) SampleDue(now int64, nth uint32, more func(count uint32) bool) (count uint32, err error) {
 	var reads uint32
 	for p, err := range m.store.Scan(*m.dueFrom.Load(), dueUntil(now)) {
-		_, unread := standaloneSize(p.Value)
-		if _, target, ok := splitDueKey(p.Key); err == nil && ok && !unread {
+		var e dueEntry
+		if err == nil {
+			e, err = openDueEntry(p)
+		}
+		if unread := len(p.Value) > 0; err == nil && !unread { // a list, or a standalone record
 			if reads++; (reads-1)%nth == 0 {
-				_, err = m.store.Get(target)
+				_, err = m.store.Get(e.target)
 			}
 		}
-		if count++; err != nil || !more(count) {
+		if count += e.count(); err != nil || !more(count) {
 			return count, err
 		}
 	}

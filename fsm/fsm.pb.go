@@ -2956,7 +2956,9 @@ type Meta struct {
 	IdPosition      uint64 `protobuf:"varint,20,opt,name=id_position,json=idPosition,proto3" json:"id_position,omitempty"`
 	FirstIdPosition uint64 `protobuf:"varint,21,opt,name=first_id_position,json=firstIdPosition,proto3" json:"first_id_position,omitempty"`
 	// From level 10 on: how many entries the due index has ever had for resources and remembered creates.
-	Ends          uint64 `protobuf:"varint,22,opt,name=ends,proto3" json:"ends,omitempty"`
+	Ends uint64 `protobuf:"varint,22,opt,name=ends,proto3" json:"ends,omitempty"`
+	// From level 10 on: all records of due lists with a deadline up to this time are swept (due_list.go).
+	SweptUntil    int64 `protobuf:"varint,23,opt,name=swept_until,json=sweptUntil,proto3" json:"swept_until,omitempty"`
 	unknownFields protoimpl.UnknownFields
 	sizeCache     protoimpl.SizeCache
 }
@@ -3127,6 +3129,13 @@ func (x *Meta) GetFirstIdPosition() uint64 {
 func (x *Meta) GetEnds() uint64 {
 	if x != nil {
 		return x.Ends
+	}
+	return 0
+}
+
+func (x *Meta) GetSweptUntil() int64 {
+	if x != nil {
+		return x.SweptUntil
 	}
 	return 0
 }
@@ -3469,7 +3478,7 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\x04Done\x12/\n" +
 	"\aoutcome\x18\x01 \x01(\v2\x15.onced.fsm.v1.OutcomeR\aoutcome\x12\x1d\n" +
 	"\n" +
-	"expires_at\x18\x02 \x01(\x03R\texpiresAtJ\x04\b\x03\x10\x04\"\xc0\x05\n" +
+	"expires_at\x18\x02 \x01(\x03R\texpiresAtJ\x04\b\x03\x10\x04\"\xe1\x05\n" +
 	"\x04Meta\x12#\n" +
 	"\rapplied_index\x18\x01 \x01(\x04R\fappliedIndex\x12!\n" +
 	"\fapplied_term\x18\x02 \x01(\x04R\vappliedTerm\x12$\n" +
@@ -3493,7 +3502,9 @@ const file_fsm_fsm_proto_rawDesc = "" +
 	"\vid_position\x18\x14 \x01(\x04R\n" +
 	"idPosition\x12*\n" +
 	"\x11first_id_position\x18\x15 \x01(\x04R\x0ffirstIdPosition\x12\x12\n" +
-	"\x04ends\x18\x16 \x01(\x04R\x04endsJ\x04\b\x0e\x10\x0fJ\x04\b\x0f\x10\x10\"\xdc\x02\n" +
+	"\x04ends\x18\x16 \x01(\x04R\x04ends\x12\x1f\n" +
+	"\vswept_until\x18\x17 \x01(\x03R\n" +
+	"sweptUntilJ\x04\b\x0e\x10\x0fJ\x04\b\x0f\x10\x10\"\xdc\x02\n" +
 	"\aOutcome\x12&\n" +
 	"\x04code\x18\x01 \x01(\x0e2\x12.onced.fsm.v1.CodeR\x04code\x12,\n" +
 	"\x06record\x18\x02 \x01(\v2\x14.onced.fsm.v1.RecordR\x06record\x12\x1a\n" +

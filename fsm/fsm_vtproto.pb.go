@@ -2085,6 +2085,13 @@ func (m *Meta) MarshalToSizedBufferVT(dAtA []byte) (int, error) {
 		i -= len(m.unknownFields)
 		copy(dAtA[i:], m.unknownFields)
 	}
+	if m.SweptUntil != 0 {
+		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.SweptUntil))
+		i--
+		dAtA[i] = 0x1
+		i--
+		dAtA[i] = 0xb8
+	}
 	if m.Ends != 0 {
 		i = protohelpers.EncodeVarint(dAtA, i, uint64(m.Ends))
 		i--
@@ -3236,6 +3243,9 @@ func (m *Meta) SizeVT() (n int) {
 	}
 	if m.Ends != 0 {
 		n += 2 + protohelpers.SizeOfVarint(uint64(m.Ends))
+	}
+	if m.SweptUntil != 0 {
+		n += 2 + protohelpers.SizeOfVarint(uint64(m.SweptUntil))
 	}
 	n += len(m.unknownFields)
 	return n
@@ -9428,6 +9438,25 @@ func (m *Meta) unmarshalVTDepth(dAtA []byte, dEpTh int) error {
 				b := dAtA[iNdEx]
 				iNdEx++
 				m.Ends |= uint64(b&0x7F) << shift
+				if b < 0x80 {
+					break
+				}
+			}
+		case 23:
+			if wireType != 0 {
+				return fmt.Errorf("proto: wrong wireType = %d for field SweptUntil", wireType)
+			}
+			m.SweptUntil = 0
+			for shift := uint(0); ; shift += 7 {
+				if shift >= 64 {
+					return protohelpers.ErrIntOverflow
+				}
+				if iNdEx >= l {
+					return io.ErrUnexpectedEOF
+				}
+				b := dAtA[iNdEx]
+				iNdEx++
+				m.SweptUntil |= int64(b&0x7F) << shift
 				if b < 0x80 {
 					break
 				}

@@ -17,6 +17,8 @@ type slot struct {
 	rec *Record
 	// was describes the stored record, even if it has expired.
 	was indexed
+	// joinsList puts rec into a due list (due_list.go). It is for the record of a new create.
+	joinsList bool
 }
 
 // indexed is what counters and indexes know about a record. Without a record, it is zero.
@@ -26,33 +28,48 @@ type indexed struct {
 	blocked bool    // the key belongs in the table of blocked keys (blocked.go)
 	listing listing // its entry in the list of all requests for the same purchase (same.go)
 	entries entries // the index entries that find it after its caller has renewed a JWT (subject.go)
+
+	listedFence uint64 // its fencing token, if it is in a due list. Only slot sets this
 }
 
 func (x *Record) indexed() indexed {
 	if x == nil {
 		return indexed{}
 	}
-	return indexed{x.State, x.dueAt(), x.blocked(), x.listing(), x.entries()}
+	return indexed{state: x.State, due: x.dueAt(), blocked: x.blocked(), listing: x.listing(), entries: x.entries()}
 }
 
 // slot reads the record of a key. The record's key in the store stays in t.recordKey until the next
 // call.
 func (t *transaction) slot(namespace, key string) (slot, error) {
 	t.recordKey = appendName(t.recordKey[:0], tableRecord, namespace, key)
-	rec, err := readStored[Record](t.batch, t.recordKey)
-	s := slot{namespace: namespace, key: key, was: rec.indexed()}
-	if rec != nil && !rec.Expired(t.meta.Time) {
+	s := slot{namespace: namespace, key: key}
+	value, err := t.batch.Get(t.recordKey)
+	if value == nil || err != nil {
+		return s, err
+	}
+	rec, err := openAs[Record](Pair{Key: t.recordKey, Value: value})
+	if err != nil {
+		return s, err
+	}
+	if s.was = rec.indexed(); store.Deadline(value) != 0 {
+		s.was.listedFence = rec.Fence
+	}
+	if !rec.Expired(t.meta.Time) {
 		s.rec = rec
 	}
-	return s, err
+	return s, nil
 }
 
 // save stores s.rec, or deletes the record if that is nil. s must be the last slot that was read,
 // as t.recordKey has its key.
 func (t *transaction) save(s slot) error {
-	if s.rec == nil {
+	switch {
+	case s.rec == nil:
 		t.batch.Delete(t.recordKey)
-	} else {
+	case s.joinsList:
+		t.putWithDeadline(t.recordKey, s.rec, s.rec.ExpiresAt)
+	default:
 		t.put(t.recordKey, s.rec)
 	}
 	is := s.rec.indexed()
@@ -62,13 +79,8 @@ func (t *transaction) save(s slot) error {
 	if claimEnds || is.state == State_ABSENT {
 		t.changed = append(t.changed, Key{s.namespace, s.key}) // wakes the requests that wait for the key
 	}
-	if s.was.due != is.due && s.was.state != State_ABSENT {
-		t.clearDue(s.was.due, t.recordKey)
-	}
-	if s.rec != nil && s.rec.standalone() {
-		t.setDue(is.due, t.recordKey, standaloneValue(len(t.value))) // put has left the record in t.value
-	} else if s.was.due != is.due && is.state != State_ABSENT {
-		t.setDue(is.due, t.recordKey, nil)
+	if err := t.updateDue(s, is, len(t.value)); err != nil { // put has left the record in t.value
+		return err
 	}
 	if err := t.setBlocked(s, is.blocked); err != nil {
 		return err
@@ -77,6 +89,26 @@ func (t *transaction) save(s slot) error {
 		return err
 	}
 	return t.updateListing(s, is.listing)
+}
+
+// updateDue replaces the record's entry in the due index. size is that of the stored record.
+func (t *transaction) updateDue(s slot, is indexed, size int) (err error) {
+	moves := s.was.due != is.due || s.was.listedFence != 0
+	if s.was.listedFence != 0 {
+		err = t.unlist(s.was)
+	} else if moves && s.was.state != State_ABSENT {
+		t.clearDue(s.was.due, t.recordKey)
+	}
+	switch {
+	case s.rec == nil:
+	case s.joinsList:
+		t.enlist(s.rec, size)
+	case s.rec.standalone():
+		t.setDue(is.due, t.recordKey, standaloneValue(size))
+	case moves:
+		t.setDue(is.due, t.recordKey, nil)
+	}
+	return err
 }
 
 func (t *transaction) remove(s slot) error {

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/cockroachdb/pebble/v2/vfs"
 	"pgregory.net/rapid"
 
 	"github.com/onced/onced/fsm/store"
@@ -321,6 +322,21 @@ func TestResourcesAgreeWithTheModel(t *testing.T) {
 		}
 		if sum, _ := replica.Hash(); err != nil || sum != s.hash() {
 			rt.Fatalf("a replica that applies the log in one batch differs: %v", err)
+		}
+
+		onDisk, err := store.OpenPebble("db", store.PebbleOptions{FS: vfs.NewMem(), CacheBytes: 1 << 20, MemTableBytes: 256 << 10, GenerationKeys: 2, SpareGenerations: 3})
+		if err != nil {
+			rt.Fatal(err)
+		}
+		defer onDisk.Close()
+		replica, err = Open(onDisk)
+		for entries := range slices.Chunk(s.log, rapid.IntRange(1, 3).Draw(rt, "entries of a batch")) {
+			if err == nil {
+				_, err = replica.Apply(entries)
+			}
+		}
+		if sum, _ := replica.Hash(); err != nil || sum != s.hash() {
+			rt.Fatalf("a replica with generations differs: %v", err)
 		}
 
 		// Once all has ended, nothing is left but the ends of older ids.

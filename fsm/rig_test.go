@@ -347,7 +347,11 @@ func (r *rig) recount() {
 		switch key[0] {
 		case tableRecord:
 			rec := decoded.(*Record)
-			due[string(appendDueKey(nil, rec.dueAt(), key))] = true
+			if deadline := store.Deadline(p.Value); deadline == 0 {
+				due[string(appendDueKey(nil, rec.dueAt(), key))] = true
+			} else if due[fmt.Sprintf("list %d %s", deadline, key)] = true; deadline <= r.Meta().SweptUntil {
+				r.Errorf("%q counts as swept", key)
+			}
 			if at := rec.listing(); at.purchase != "" {
 				name := splitName(key)
 				same[string(appendPurchaseKey(nil, name.Namespace, rec.Purchase.Id))+name.Key] = fmt.Sprint(at.fence, at.endedAt)
@@ -376,7 +380,14 @@ func (r *rig) recount() {
 				}
 			}
 		case tableDue:
-			indexed[string(key)] = true
+			at, _, _ := splitDueKey(key)
+			list, isList := decoded.(dueList)
+			if !isList {
+				indexed[string(key)] = true
+			}
+			for _, listed := range list {
+				indexed[fmt.Sprintf("list %d %s", at, listed.key)] = true
+			}
 		case tableBlocked:
 			listed[string(key)] = true
 		case tablePurchase:

@@ -67,7 +67,7 @@ func NewSalvage(into Store, readable iter.Seq2[Pair, error]) (*Salvage, error) {
 			return nil
 		case *Done:
 			t.setDue(x.ExpiresAt, p.Key, nil)
-		case nil, *Record: // nil: the due index, or the table of blocked keys or of duplicates
+		case nil, dueList, *Record: // nil: the due index, or the table of blocked keys or of duplicates
 			return nil
 		}
 		t.batch.Set(p.Key, p.Value)
@@ -88,7 +88,7 @@ func NewSalvage(into Store, readable iter.Seq2[Pair, error]) (*Salvage, error) {
 			return t.recoverEnd(at, target)
 		}
 		rec, isRecord := value.(*Record)
-		if !isRecord {
+		if !isRecord || store.IsSwept(p.Value, t.meta.SweptUntil) {
 			return nil
 		}
 		name := splitName(p.Key)
@@ -113,14 +113,16 @@ func NewSalvage(into Store, readable iter.Seq2[Pair, error]) (*Salvage, error) {
 			return t.recoverResource(p.Key, resource)
 		}
 		at, target, ok := splitDueKey(p.Key)
-		if p.Key[0] != tableDue || !ok || target[0] != tableRecord {
-			return nil
+		named, _ := value.(dueList)
+		if p.Key[0] == tableDue && ok && target[0] == tableRecord {
+			named = dueList{{key: target}}
 		}
-		if rec, err := t.batch.Get(target); rec != nil || err != nil {
-			return err
+		for _, r := range named {
+			if err := s.blockIfLost(t, r.key, at); err != nil {
+				return err
+			}
 		}
-		s.lost[splitName(target)] = true
-		return t.replace(splitName(target), standIn(t.meta, at))
+		return nil
 	})
 	if err != nil {
 		return nil, err
@@ -134,6 +136,15 @@ func NewSalvage(into Store, readable iter.Seq2[Pair, error]) (*Salvage, error) {
 		return nil, err
 	}
 	return s, s.machine.load()
+}
+
+// blockIfLost gives a stand-in to the record with this key in the store, unless it was readable.
+func (s *Salvage) blockIfLost(t *transaction, key []byte, due int64) error {
+	if rec, err := t.batch.Get(key); rec != nil || err != nil {
+		return err
+	}
+	s.lost[splitName(key)] = true
+	return t.replace(splitName(key), standIn(t.meta, due))
 }
 
 // recoverEnd stores the End that an entry of the due index stands for, if it is lost. Otherwise a deleted resource would return.
@@ -253,15 +264,23 @@ func (s *Salvage) Apply(e LogEntry) error {
 	}
 	_, commands, _ := decodeEntry(e.Data) // Apply has decoded the entry and its commands
 	for i, o := range applied.Outcomes[0] {
-		switch c, _ := CheckCommand(commands[i]); {
-		case c.Replaces != "" && o.Code == Code_CREATED && o.Record.ResourceId == "":
-			s.unreplaced = append(s.unreplaced, Key{c.Namespace, c.Key})
-		case o.Code != Code_STALE_FENCE && o.Code != Code_NOT_FOUND:
-		case c.Kind == Kind_COMPLETE || c.Kind == Kind_RESOLVE && !c.Retry:
-			s.refused[Key{c.Namespace, c.Key}] = true
+		c, _ := CheckCommand(commands[i])
+		s.noteRefusal(c, o)
+		for j, each := range o.Outcomes { // of a batch
+			s.noteRefusal(c.Creates[j], each)
 		}
 	}
 	return nil
+}
+
+func (s *Salvage) noteRefusal(c *Command, o *Outcome) {
+	switch {
+	case c.Replaces != "" && o.Code == Code_CREATED && o.Record.ResourceId == "":
+		s.unreplaced = append(s.unreplaced, Key{c.Namespace, c.Key})
+	case o.Code != Code_STALE_FENCE && o.Code != Code_NOT_FOUND:
+	case c.Kind == Kind_COMPLETE || c.Kind == Kind_RESOLVE && !c.Retry:
+		s.refused[Key{c.Namespace, c.Key}] = true
+	}
 }
 
 // Finish completes the state, and returns what it lacks.

@@ -33,7 +33,7 @@ func standaloneSize(value []byte) (size int, ok bool) {
 
 // removeStandalone does what remove would do after reading the record, whose key in the store is target.
 func (t *transaction) removeStandalone(at int64, target []byte, size int) {
-	t.batch.DeleteStored(target, size)
+	t.batch.DeleteStored(target, size, 0)
 	t.clearDue(at, target)
 	t.count(State_COMPLETED, -1)
 	t.changed = append(t.changed, splitName(target))

@@ -40,14 +40,17 @@ func (r *rig) checkStandalone() (records map[Key][]byte) {
 				continue
 			}
 			at, target, _ := splitDueKey(p.Key)
-			if target[0] != tableRecord {
-				r.Fatalf("the entry %q has a size", p.Key)
+			list, isList := decoded.(dueList)
+			if !isList {
+				list = dueList{{key: target}}
 			}
-			rec, err := readStored[Record](r.store, target)
-			if err != nil || rec.GetState() != State_COMPLETED || rec.ExpiresAt != at {
-				r.Fatalf("the entry of %q at %d has a size, and the record is %v, %v", target, at-start, briefRecord(rec), err)
+			for _, named := range list {
+				rec, err := readStored[Record](r.store, named.key)
+				if err != nil || rec.GetState() != State_COMPLETED || rec.ExpiresAt != at {
+					r.Fatalf("the entry of %q at %d has a size, and the record is %v, %v", named.key, at-start, briefRecord(rec), err)
+				}
+				records[splitName(named.key)] = encode(r, rec)
 			}
-			records[splitName(target)] = encode(r, rec)
 		}
 	}
 	for name := range records {

@@ -19,7 +19,7 @@ import (
 const (
 	tableTokens   = 'a' // all access tokens: nothing → Tokens
 	tableBlocked  = 'b' // lists the blocked keys: namespace, key → nothing
-	tableDue      = 'd' // lists what expires next: time, its key in the store → nothing, or a size (standalone.go)
+	tableDue      = 'd' // lists what expires next: time, its key in the store → nothing, or a size (standalone.go). Also due lists (due_list.go)
 	tableExtra    = 'e' // the further resources that have a value of tableUnique: field, namespace, hash of the value, id → nothing
 	tableMeta     = 'm' // time, nodes and counters of the cluster: nothing → Meta
 	tableResource = 'o' // what POST /create has made: namespace, id → Resource. With a NUL after the id → End (end.go)
@@ -134,11 +134,18 @@ type message interface {
 // itself. A log entry is encoded the same way, with an empty key.
 func appendValue(b, key []byte, m message) []byte {
 	start := len(b)
+	b = appendUnsealed(b, m)
+	store.Seal(b[start:], key)
+	return b
+}
+
+// appendUnsealed appends room for the header of a value, and m.
+func appendUnsealed(b []byte, m message) []byte {
+	start := len(b)
 	b = append(b, make([]byte, store.HeaderSize+m.SizeVT())...)
 	if _, err := m.MarshalToSizedBufferVT(b[start+store.HeaderSize:]); err != nil {
 		panic(err) // no message has a field that cannot be encoded
 	}
-	store.Seal(b[start:], key)
 	return b
 }
 
@@ -161,7 +168,7 @@ func openAs[T any](p Pair) (*T, error) {
 }
 
 // openStored checks and decodes a stored value of any table, and returns its message. For tableUnique
-// it returns the resource id as bytes. For tableDue, tableBlocked and tableExtra, whose keys alone are state, nil.
+// it returns the resource id as bytes, and for a due list a dueList. For the rest of tableDue, tableBlocked and tableExtra, whose keys alone are state, nil.
 func openStored(p Pair) (any, error) {
 	if len(p.Key) == 0 {
 		return nil, store.Corrupt(p.Key, "a key is empty")
@@ -188,6 +195,9 @@ func openStored(p Pair) (any, error) {
 	case tableUnique:
 		return store.Unseal(p)
 	case tableDue, tableBlocked, tableExtra:
+		if isDueList(p.Key) {
+			return openDueList(p)
+		}
 		return nil, nil
 	default:
 		return nil, store.Corrupt(p.Key, "there is no such table")

@@ -60,7 +60,7 @@ type Store interface {
 	// Reclaim frees the space of deleted keys, until Size is below target. It skips the files in which
 	// less than minShare of the keys are deleted.
 	Reclaim(ctx context.Context, target int64, minShare float64) error
-	// DropSwept frees the space that the sweeps of expired keys have left in their index.
+	// DropSwept frees the space that the sweeps of expired keys have left.
 	DropSwept(ctx context.Context) error
 	// Purge removes erased values from the store's files.
 	Purge(ctx context.Context) error

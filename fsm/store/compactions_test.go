@@ -129,7 +129,7 @@ func TestACompactionReportsTheDamageOfAKeyThatWasDeletedUnread(t *testing.T) {
 	}
 
 	b := p.Batch()
-	b.DeleteStored([]byte("r-expired"), len(value))
+	b.DeleteStored([]byte("r-expired"), len(value), 0)
 	check(t, errors.Join(b.Commit(), p.Sync()))
 	if len(reports) > 0 {
 		t.Fatalf("the deletion has read the key: %v", <-reports)

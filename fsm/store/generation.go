@@ -33,6 +33,7 @@ import (
 //	below 'o'         a key that is in no generation: there are few of them, or they come in order
 //	'v' number …      about the index file of the generation with that number (see indexing)
 //	'w'               the secret of the hash (see Pebble.seed)
+//	'w' 0             up to which deadline all values are swept (swept.go)
 //	'w' prefix …      the mark of an erase (purge.go)
 //	'x', 'y'          left by releases up to 0.1.0 (see release010.go)
 //	'z' number key    a key of the generation with that number
@@ -88,6 +89,7 @@ type generation struct {
 	number   uint32
 	keys     int    // how many are stored
 	size     int    // bytes of these keys and their values
+	swept    int    // about how many swept rows it has besides (swept.go)
 	moveFrom []byte // the first key in Pebble that moveKeys has yet to move
 	tracked  bool   // it has or had an index file, so batches record in tableIndex which keys it loses (see indexing)
 

@@ -92,6 +92,11 @@ func (p *Pebble) load() error {
 	if err := p.findGenerations(); err != nil {
 		return err
 	}
+	sweptUntil, err := readSweptUntil(p.db)
+	if err != nil {
+		return err
+	}
+	p.sweptUntil.Store(sweptUntil)
 	all := p.generations.all
 	p.loading.total.Add(int64(len(all)))
 	failed := make([]error, len(all))
@@ -194,10 +199,18 @@ func (p *Pebble) loadGeneration(g *generation, filler *hashFiller) error {
 		if p.loading.stop.Load() {
 			return errStopped
 		}
-		key, value := it.Key()[prefixSize:], it.LazyValue()
+		value, err := it.ValueAndErr()
+		if err != nil {
+			return err
+		}
+		if IsSwept(value, p.sweptUntil.Load()) {
+			g.swept++
+			continue
+		}
+		key := it.Key()[prefixSize:]
 		filler.add(p.generations.hash(key), g.tag())
 		g.keys++
-		g.size += len(key) + value.Len()
+		g.size += len(key) + len(value)
 	}
 	return it.Error()
 }

@@ -42,7 +42,9 @@ func (b inTableBatch) Set(key, value []byte) { b.Batch.Set(b.key(key), value) }
 
 func (b inTableBatch) Delete(key []byte) { b.Batch.Delete(b.key(key)) }
 
-func (b inTableBatch) DeleteStored(key []byte, size int) { b.Batch.DeleteStored(b.key(key), size) }
+func (b inTableBatch) DeleteStored(key []byte, size int, deadline int64) {
+	b.Batch.DeleteStored(b.key(key), size, deadline)
+}
 
 func (b inTableBatch) Scan(from, to []byte) iter.Seq2[Pair, error] {
 	return b.scan(b.Batch, from, to)
@@ -158,7 +160,7 @@ func changeAtRandom(t *testing.T, rng *rand.Rand, s Store, model map[string]stri
 		key := fmt.Sprintf("r%02d", rng.IntN(keys))
 		if rng.Float64() < deletions {
 			if value, stored := model[key]; stored && len(value)%2 == 0 {
-				b.DeleteStored([]byte(key), len(value))
+				b.DeleteStored([]byte(key), len(value), 0)
 			} else {
 				b.Delete([]byte(key))
 			}

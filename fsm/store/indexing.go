@@ -116,12 +116,12 @@ func (p *Pebble) indexAll(terms Terms) error {
 
 // index writes the index file of g, which is full. Batches go on meanwhile.
 func (p *Pebble) index(g *generation, terms Terms) error {
-	it, keys, err := p.beginIndex(g)
+	it, keys, sweptUntil, err := p.beginIndex(g)
 	if it == nil {
 		return err
 	}
 	w := newIndexWriter(keys, p.generations.hash, terms)
-	if err := errors.Join(p.addKeys(w, it), it.Close()); err != nil {
+	if err := errors.Join(p.addKeys(w, it, sweptUntil), it.Close()); err != nil {
 		return err
 	}
 	file, err := w.write(p.fs, p.indexPath(g))
@@ -141,36 +141,41 @@ func (p *Pebble) index(g *generation, terms Terms) error {
 	return nil
 }
 
-// beginIndex returns an iterator over the keys of g, and their number, or nil if g was dropped. It
+// beginIndex returns an iterator over the rows of g, or nil if g was dropped, with the number of its keys and what is swept. It
 // runs between two batches: the iterator sees the earlier ones, and all later ones store removals for g.
 // It deletes the description and the removals of an earlier file.
-func (p *Pebble) beginIndex(g *generation) (it *pebble.Iterator, keys int, err error) {
+func (p *Pebble) beginIndex(g *generation) (it *pebble.Iterator, keys int, sweptUntil int64, err error) {
 	p.writing.Lock()
 	defer p.writing.Unlock()
 	if g.keys == 0 {
-		return nil, 0, nil
+		return nil, 0, 0, nil
 	}
 	if g.tracked { // batches already store removals for g
 		from, to := g.indexBounds()
 		if err := p.db.DeleteRange(from, to, pebble.NoSync); err != nil {
-			return nil, 0, err
+			return nil, 0, 0, err
 		}
 	}
 	g.tracked = true
 	from, to := g.bounds()
 	it, err = p.db.NewIter(&pebble.IterOptions{LowerBound: from, UpperBound: to})
-	return it, g.keys, err
+	return it, g.keys, p.sweptUntil.Load(), err
 }
 
-func (p *Pebble) addKeys(w *indexWriter, it *pebble.Iterator) error {
+func (p *Pebble) addKeys(w *indexWriter, it *pebble.Iterator, sweptUntil int64) error {
 	keys, size := 0, 0 // since the last pause
 	for ok := it.First(); ok; ok = it.Next() {
 		if p.indexing.stop.Load() {
 			return errStopped
 		}
-		key, value := it.Key()[prefixSize:], it.LazyValue()
-		w.add(key, len(key)+value.Len())
-		if keys, size = keys+1, size+value.Len(); keys >= pacedKeys || size >= pacedValueBytes {
+		value, err := it.ValueAndErr()
+		if err != nil {
+			return err
+		}
+		if key := it.Key()[prefixSize:]; !IsSwept(value, sweptUntil) {
+			w.add(key, len(key)+len(value))
+		}
+		if keys, size = keys+1, size+len(value); keys >= pacedKeys || size >= pacedValueBytes {
 			p.indexing.pause(pacedBytes) // pause counts work in bytes flushed: this is half a millisecond
 			keys, size = 0, 0
 		}
@@ -260,6 +265,9 @@ func (p *Pebble) loadIndexFile(g *generation, index *hashFiller) error {
 		}
 	}
 	g.keys, g.size = file.keys-len(removed), file.size-removedBytes
+	if p.sweptUntil.Load() > 0 {
+		g.swept = len(removed) // unless their rows were deleted, which the store does not record
+	}
 	g.file.Store(file)
 	return nil
 }

@@ -40,13 +40,13 @@ func (m *Mem) Scan(from, to []byte) iter.Seq2[Pair, error] {
 
 func (m *Mem) Batch() Batch {
 	// There is only one batch at a time, so nobody else changes the tree.
-	return newOverlay(m, 0, func(writes map[string][]byte) error {
+	return newOverlay(m, func(batch *pending) error {
 		next := m.tree.Load().Copy()
-		for key, value := range writes {
-			if value == nil {
-				next.Delete(Pair{Key: []byte(key)})
+		for _, w := range batch.writes {
+			if w.value == nil {
+				next.Delete(Pair{Key: []byte(w.key)})
 			} else {
-				next.Set(Pair{[]byte(key), value})
+				next.Set(Pair{[]byte(w.key), bytes.Clone(w.value)})
 			}
 		}
 		m.tree.Store(next)
@@ -56,6 +56,9 @@ func (m *Mem) Batch() Batch {
 
 // Erase implements Batch for Mem, which keeps no old values.
 func (*overlay) Erase([]byte, uint64) {}
+
+// Swept implements Batch for Mem, which deletes each key at once.
+func (*overlay) Swept(int64) {}
 
 // Sync implements Store. There is nothing to make durable.
 func (m *Mem) Sync() error { return nil }

@@ -5,8 +5,8 @@ package store
 import (
 	"bytes"
 	"fmt"
-	"maps"
 	"slices"
+	"strings"
 
 	"github.com/cockroachdb/pebble/v2"
 )
@@ -15,20 +15,24 @@ import (
 // Pebble, and c, the changes that the index in memory needs when b is committed.
 
 func (p *Pebble) Batch() Batch {
-	w := &pebbleBatch{Pebble: p, locations: make(map[string]location, p.lastWrites/4)}
-	o := newOverlay(w, p.lastWrites, w.commit)
-	o.noteStored = w.noteStored
-	return erasingBatch{o, w}
+	w := &pebbleBatch{Pebble: p, locations: map[string]location{}}
+	return batchOfPebble{newOverlay(w, w.commit), w}
+}
+
+// batchOfPebble is the Batch of a Pebble.
+type batchOfPebble struct {
+	*overlay
+	to *pebbleBatch
 }
 
 // pebbleBatch reads the store for a batch, and commits the batch's writes to it.
 type pebbleBatch struct {
 	*Pebble // has db, generations, loading, writing and indexing
-	// locations says where the keys are that the batch has read, or knows to be stored. As it is the
-	// only writer, they are still there when it commits.
-	locations map[string]location
-	key       []byte   // a buffer of writeKey
-	marks     [][]byte // of erased keys (purge.go)
+	// locations says where the keys are that the batch has read. As it is the only writer, they are still there when it commits.
+	locations     map[string]location
+	key           []byte   // a buffer
+	marks         [][]byte // of erased keys (purge.go)
+	newSweptUntil int64    // the argument of Swept
 }
 
 func (w *pebbleBatch) Get(key []byte) ([]byte, error) {
@@ -39,30 +43,26 @@ func (w *pebbleBatch) Get(key []byte) ([]byte, error) {
 	return value, err
 }
 
-// noteStored locates a stored key by the index in memory alone. The index never leaves out the generation that
-// has the key, so if it names only one, the key is there. Otherwise locate reads the key at the commit.
-func (w *pebbleBatch) noteStored(key []byte, size int) {
-	if w.loading.wait() != nil { // the commit returns this error
-		return
-	}
-	var buffer [4]*generation
-	if found, _ := w.generations.lookup(buffer[:0], w.generations.hash(key)); len(found) == 1 {
-		w.locations[string(key)] = location{found[0], len(key) + size}
-	}
-}
-
-func (w *pebbleBatch) locate(key []byte) (location, error) {
-	if at, ok := w.locations[string(key)]; ok {
+// locate returns where the key of a write with hash h is stored. The index never leaves out the generation that has
+// a key. So if it names only one, a key that is certainly stored is there, and need not be read.
+func (w *pebbleBatch) locate(x write, h uint64) (location, error) {
+	if at, ok := w.locations[x.key]; ok {
 		return at, nil
 	}
-	_, at, err := w.find(key)
+	var buffer [4]*generation
+	switch found, _ := w.generations.lookup(buffer[:0], h); {
+	case len(found) == 0:
+		return location{}, nil
+	case len(found) == 1 && x.stored:
+		return location{found[0], len(x.key) + x.size}, nil
+	}
+	_, at, err := w.findHashed([]byte(x.key), h)
 	return at, err
 }
 
-func (w *pebbleBatch) commit(writes map[string][]byte) error {
+func (w *pebbleBatch) commit(batch *pending) error {
 	b := w.db.NewBatch()
 	defer b.Close()
-	w.lastWrites = min(len(writes), 1024)
 	if err := w.checkStuck(); err != nil {
 		return err
 	}
@@ -71,12 +71,12 @@ func (w *pebbleBatch) commit(writes map[string][]byte) error {
 			return err
 		}
 	}
-	return storeError("commit to store", w.write(b, writes))
+	return storeError("commit to store", w.write(b, batch))
 }
 
 // write commits writes in one Pebble batch, b. It also starts a new generation if the current one
 // is full, and moves some keys of the victim, an old generation that has few keys left.
-func (w *pebbleBatch) write(b *pebble.Batch, writes map[string][]byte) error {
+func (w *pebbleBatch) write(b *pebble.Batch, batch *pending) error {
 	if err := w.loading.wait(); err != nil { // until the index in memory is complete
 		return err
 	}
@@ -91,15 +91,20 @@ func (w *pebbleBatch) write(b *pebble.Batch, writes map[string][]byte) error {
 	}
 	c := changes{victim: w.generations.victim()}
 	// In key order, Pebble finds the place of each key in its memtable from that of the key before.
-	keys := slices.AppendSeq(make([]string, 0, len(writes)), maps.Keys(writes))
-	slices.Sort(keys)
-	for _, key := range keys {
-		if err := w.writeKey(b, key, writes[key], &c); err != nil {
+	slices.SortFunc(batch.writes, func(a, b write) int { return strings.Compare(a.key, b.key) })
+	for i, h := range w.hashes(batch.writes) {
+		if err := w.writeKey(b, batch.writes[i], h, &c); err != nil {
 			return err
 		}
 	}
-	if err := w.moveKeys(b, writes, &c); err != nil {
+	if err := w.moveKeys(b, batch, &c); err != nil {
 		return err
+	}
+	if w.newSweptUntil > w.sweptUntil.Load() {
+		w.sweptUntil.Store(w.newSweptUntil) // before the commit, so that no reader sees a swept row beside the batch's writes
+		if err := b.Set(sweptUntilKey, sealNumbers(sweptUntilKey, []uint64{uint64(w.newSweptUntil)}), nil); err != nil {
+			return err
+		}
 	}
 	if err := trackRemovals(b, c.removed); err != nil { // for the index files (indexing.go)
 		return err
@@ -112,21 +117,37 @@ func (w *pebbleBatch) write(b *pebble.Batch, writes map[string][]byte) error {
 	return err
 }
 
-// writeKey writes a key, or deletes it if value is nil.
-func (w *pebbleBatch) writeKey(b *pebble.Batch, key string, value []byte, c *changes) error {
-	if w.key = append(w.key[:0], key...); !inGeneration(w.key) {
+// hashes returns the hash of each key, or 0 if that is in no generation.
+func (w *pebbleBatch) hashes(writes []write) []uint64 {
+	hashes := make([]uint64, len(writes))
+	for i, x := range writes {
+		if w.key = append(w.key[:0], x.key...); inGeneration(w.key) {
+			hashes[i] = w.generations.hash(w.key)
+		}
+	}
+	w.generations.index.prefetch(hashes) // only commits change the index, so this needs no lock
+	return hashes
+}
+
+// writeKey adds a write to b. h is the hash of its key.
+func (w *pebbleBatch) writeKey(b *pebble.Batch, x write, h uint64, c *changes) error {
+	key, value := x.key, x.value
+	if tableOf(key) < firstInGeneration {
 		if value == nil {
 			w.splitter.noteDeleted(key)
 		}
 		return writeTo(b, nil, key, value)
 	}
-	at, err := w.locate(w.key)
+	at, err := w.locate(x, h)
 	if err != nil {
 		return err
 	}
-	h, current := w.generations.hash(w.key), w.generations.current()
-	switch {
+	switch current := w.generations.current(); {
 	case value == nil && at.generation == nil: // there is nothing to delete
+		return nil
+	case value == nil && at.generation != current && 0 < x.deadline && x.deadline <= w.newSweptUntil: // it stays as a swept row
+		c.removed = append(c.removed, removedKey{h, at})
+		at.swept++
 		return nil
 	case value == nil:
 		return w.removeKey(b, key, removedKey{h, at}, c)
@@ -137,12 +158,12 @@ func (w *pebbleBatch) writeKey(b *pebble.Batch, key string, value []byte, c *cha
 	}
 	c.writtenBytes += len(key) + len(value) // the key is new, or already in the current generation
 	c.replacedBytes += at.size
-	return writeTo(b, current, key, value)
+	return writeTo(b, w.generations.current(), key, value)
 }
 
 // moveKeys moves some keys of the victim to the current generation, in b. The next batch continues
-// where this one stopped. It skips the keys in writes, which this batch moves or deletes anyway.
-func (w *pebbleBatch) moveKeys(b *pebble.Batch, writes map[string][]byte, c *changes) (err error) {
+// where this one stopped. It skips swept rows, and the keys that this batch moves or deletes anyway.
+func (w *pebbleBatch) moveKeys(b *pebble.Batch, batch *pending, c *changes) (err error) {
 	g := c.victim
 	if g == nil {
 		return nil
@@ -165,12 +186,12 @@ func (w *pebbleBatch) moveKeys(b *pebble.Batch, writes map[string][]byte, c *cha
 			return nil
 		}
 		key := string(it.Key()[prefixSize:])
-		if _, written := writes[key]; written {
-			continue
-		}
 		value, err := it.ValueAndErr()
 		if err != nil {
 			return err
+		}
+		if _, written := batch.places[key]; written || IsSwept(value, w.sweptUntil.Load()) {
+			continue
 		}
 		k := removedKey{w.generations.hash([]byte(key)), location{g, len(key) + len(value)}}
 		if err := w.moveKey(b, key, k, value, c); err != nil {

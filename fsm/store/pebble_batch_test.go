@@ -25,7 +25,7 @@ func TestDeleteStoredReadsOnlyKeysWhoseHashIsInTwoGenerations(t *testing.T) {
 			check(t, p.Sync())
 			b := p.Batch()
 			for i := 0; i < 20; i += 2 {
-				b.DeleteStored(fmt.Append(nil, "r", i), len("value"))
+				b.DeleteStored(fmt.Append(nil, "r", i), len("value"), 0)
 				delete(model, fmt.Sprint("r", i))
 			}
 			check(t, b.Commit())
@@ -51,7 +51,7 @@ func TestGenerationsEndWhateverSizeDeleteStoredGets(t *testing.T) {
 				b.Set([]byte(key), []byte("value"))
 				model[key] = "value"
 				if model[old] != "" {
-					b.DeleteStored([]byte(old), size)
+					b.DeleteStored([]byte(old), size, 0)
 					delete(model, old)
 				}
 				check(t, b.Commit())

@@ -89,8 +89,8 @@ func (p *Pebble) Walk() iter.Seq2[Pair, error] {
 		if err != nil {
 			return err
 		}
-		for _, err := range scanRange(snapshot, []byte{tableIndex}, []byte{tableIndex + 1}) {
-			if err != nil { // these keys describe index files. A start needs them, so they are checked
+		for _, err := range scanRange(snapshot, []byte{tableIndex}, []byte{tableSeed + 1}) {
+			if err != nil { // a start needs these keys of the store's own, so they are checked
 				return err
 			}
 		}
@@ -98,7 +98,7 @@ func (p *Pebble) Walk() iter.Seq2[Pair, error] {
 		for _, m := range entries {
 			parts = append(parts, p.rows(snapshot, m, false)) // not sorted by key, which is faster
 		}
-		parts = append(parts, scanRange(snapshot, []byte{tableGeneration}, nil))
+		parts = append(parts, withoutSwept(snapshot, scanRange(snapshot, []byte{tableGeneration}, nil)))
 		return yieldAll(func(pair Pair) bool {
 			if len(pair.Key) > 0 && pair.Key[0] == tableGeneration {
 				pair.Key = pair.Key[min(len(pair.Key), prefixSize):] // without the table and the generation's number
@@ -187,7 +187,7 @@ func (c *cursor) nextSpan() bool {
 // scanGenerations merges these generations: it yields their keys in order. Of all[i] it reads
 // spans[i], as far as they are within limits.
 func scanGenerations(r iterable, all []*generation, spans [][]span, limits span) iter.Seq2[Pair, error] {
-	return sequence(func(yield func(Pair) bool) error {
+	return withoutSwept(r, sequence(func(yield func(Pair) bool) error {
 		// waiting has a cursor for each generation that has more keys, sorted by its next key. enqueue
 		// inserts c. If c is not at a key, it first moves it to its next span, or drops it if there is none.
 		var waiting []*cursor
@@ -225,5 +225,5 @@ func scanGenerations(r iterable, all []*generation, spans [][]span, limits span)
 			}
 		}
 		return nil
-	})
+	}))
 }

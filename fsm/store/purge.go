@@ -25,13 +25,8 @@ import (
 // the Purge of the first. Marks survive restarts, and snapshots copy them. They are no part of the state.
 const markSuffix = 1 + 8
 
-// erasingBatch is the Batch of a Pebble.
-type erasingBatch struct {
-	*overlay
-	to *pebbleBatch
-}
-
-func (b erasingBatch) Erase(prefix []byte, serial uint64) {
+// Erase implements Batch.
+func (b batchOfPebble) Erase(prefix []byte, serial uint64) {
 	mark := slices.Concat([]byte{tableSeed}, prefix, []byte{0})
 	b.to.marks = append(b.to.marks, binary.BigEndian.AppendUint64(mark, serial))
 }
@@ -43,7 +38,7 @@ func (p *Pebble) Purge(ctx context.Context) error {
 	defer purged.Close()
 	var prefixes []string // ascending
 	var work yield.Meter
-	for mark, err := range scanRange(p.db, []byte{tableSeed, 0}, []byte{tableSeed + 1}) {
+	for mark, err := range scanRange(p.db, []byte{tableSeed, firstInGeneration}, []byte{tableSeed + 1}) {
 		if err != nil {
 			return err
 		}

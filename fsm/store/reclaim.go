@@ -5,6 +5,7 @@ package store
 import (
 	"bytes"
 	"context"
+	"errors"
 	"slices"
 
 	"github.com/cockroachdb/pebble/v2"
@@ -16,6 +17,9 @@ import (
 // To free the space of a key, Pebble rewrites the files of its generation. So Reclaim skips a range of keys
 // unless at least minShare of them are deleted. With 1/8, it writes at most 7 keys for each that it frees.
 func (p *Pebble) Reclaim(ctx context.Context, target int64, minShare float64) error {
+	if err := p.deleteSweptRows(ctx, minShare); err != nil {
+		return err
+	}
 	if p.hasDeleted.Swap(false) { // the deletions may be in memory only
 		if err := p.Sync(); err != nil {
 			return err
@@ -41,13 +45,18 @@ func (p *Pebble) Reclaim(ctx context.Context, target int64, minShare float64) er
 	return nil
 }
 
-// minSweptFiles is how many files of deletions a table collects before DropSwept compacts them.
+// minSweptFiles is how many files of deletions a table collects before compactSweptTables compacts them.
 const minSweptFiles = 8
 
-// DropSwept frees the space of a table that loses its keys in their order, like the index of expiry times. Each flush writes
+// DropSwept frees the space that sweeps leave: that of swept rows, and that of the due index.
+func (p *Pebble) DropSwept(ctx context.Context) error {
+	return errors.Join(p.deleteSweptRows(ctx, 1.0/8), p.compactSweptTables(ctx))
+}
+
+// compactSweptTables frees the space of a table that loses its keys in their order, like the index of expiry times. Each flush writes
 // a file with only such deletions (split.go). As those files overlap no others in L0, Pebble would wait for 500 of them, and
 // keep the keys that they delete: 1.3 GB at 1,000 expiring resources a second. Their compaction writes almost nothing.
-func (p *Pebble) DropSwept(ctx context.Context) error {
+func (p *Pebble) compactSweptTables(ctx context.Context) error {
 	levels, err := p.db.SSTables(pebble.WithProperties(), pebble.WithKeyRangeFilter([]byte{0}, []byte{firstInGeneration}))
 	if err != nil {
 		return storeError("list store files", err)

@@ -12,7 +12,7 @@ import (
 )
 
 // Readable is Walk for a store from OpenDamaged. In place of keys that cannot be read it yields a *Gap, and
-// goes on. Any other error comes last.
+// goes on. Any other error comes last. It also yields swept rows (IsSwept), since the row that hides them may be lost.
 //
 // An iterator cannot step over a damaged block. So the keys are cut into ranges at the ends of all files,
 // and a range with damage is read from both sides. If one file has two damaged blocks, the keys between them

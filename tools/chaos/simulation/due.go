@@ -7,12 +7,14 @@ import (
 	"slices"
 	"strings"
 
+	"google.golang.org/protobuf/encoding/protowire"
+
 	"github.com/onced/onced/fsm"
 	"github.com/onced/onced/fsm/store"
 )
 
 // dueCheck checks, after each commit of a store, what the sweep takes on trust (fsm/standalone.go): an entry
-// of the due index that has a value names a completed record that is due then, and that no other table names.
+// of the due index that has a value names completed records that are due then, and that no other table names.
 //
 // To read the whole store after each commit would take too long. But an entry can only become wrong in a batch
 // that writes the entry, its record, or a list that names the record. The keys are those of fsm/store.go.
@@ -40,9 +42,15 @@ func (c *dueCheck) check(after *store.Mem) error {
 		}
 		for _, record := range records {
 			for _, db := range []*store.Mem{c.before, after} { // the entries at its old and its new deadline
-				at := stored[fsm.Record](db, record).GetExpiresAt()
-				if err := c.checkEntry(after, string(binary.BigEndian.AppendUint64([]byte{'d'}, uint64(at)))+record); err != nil {
-					return err
+				at := string(binary.BigEndian.AppendUint64([]byte{'d'}, uint64(stored[fsm.Record](db, record).GetExpiresAt())))
+				entries := []string{at + record}
+				for list := range after.Scan([]byte(at+"l"), []byte(at+"m")) {
+					entries = append(entries, string(list.Key))
+				}
+				for _, entry := range entries {
+					if err := c.checkEntry(after, entry); err != nil {
+						return err
+					}
 				}
 			}
 		}
@@ -51,10 +59,26 @@ func (c *dueCheck) check(after *store.Mem) error {
 }
 
 func (c *dueCheck) checkEntry(after *store.Mem, entry string) error {
-	if value, _ := after.Get([]byte(entry)); len(value) == 0 {
+	value, _ := after.Get([]byte(entry))
+	if len(value) == 0 {
 		return nil
 	}
-	at, key := int64(binary.BigEndian.Uint64([]byte(entry[1:]))), entry[9:]
+	at, target := int64(binary.BigEndian.Uint64([]byte(entry[1:]))), entry[9:]
+	if target[0] != 'l' {
+		return c.checkStandalone(after, at, target)
+	}
+	for list := value[store.HeaderSize:]; len(list) > 0; { // a due list (fsm/due_list.go)
+		key, n := protowire.ConsumeBytes(list)
+		_, m := protowire.ConsumeVarint(list[n:])
+		if err := c.checkStandalone(after, at, string(key)); err != nil {
+			return err
+		}
+		list = list[n+m:]
+	}
+	return nil
+}
+
+func (c *dueCheck) checkStandalone(after *store.Mem, at int64, key string) error {
 	rec := stored[fsm.Record](after, key)
 	if rec.GetState() != fsm.State_COMPLETED || rec.ExpiresAt != at {
 		return fmt.Errorf("the sweep would remove %q unread at %d, and its record is %v until %d", key, at, rec.GetState(), rec.GetExpiresAt())
@@ -88,7 +112,8 @@ func stored[T any, Message interface {
 		return nil
 	}
 	m := Message(new(T))
-	if err := m.UnmarshalVT(value[store.HeaderSize:]); err != nil {
+	payload, err := store.Unseal(store.Pair{Key: []byte(key), Value: value})
+	if err := errors.Join(err, m.UnmarshalVT(payload)); err != nil {
 		panic(err) // the simulation never damages a store
 	}
 	return m

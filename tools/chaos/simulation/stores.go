@@ -127,7 +127,9 @@ func (b *batch) Set(key, value []byte) { b.Batch.Set(b.note(key), value) }
 func (b *batch) Delete(key []byte) { b.Batch.Delete(b.note(key)) }
 
 // DeleteStored implements fsm.Batch.
-func (b *batch) DeleteStored(key []byte, size int) { b.Batch.DeleteStored(b.note(key), size) }
+func (b *batch) DeleteStored(key []byte, size int, deadline int64) {
+	b.Batch.DeleteStored(b.note(key), size, deadline)
+}
 
 func (b *batch) note(key []byte) []byte {
 	b.due.written = append(b.due.written, string(key))
