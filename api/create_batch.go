@@ -145,7 +145,9 @@ func (b *batchResults) flush() {
 	// The client may have disconnected. Its creates go on, like a single one.
 	_, _ = httpserver.WritePieces(b.x.ResponseWriter, b.unsent.Bytes(), b.x.timeout)
 	_ = http.NewResponseController(b.x.ResponseWriter).Flush()
-	b.unsent = bytes.Buffer{}
+	if b.unsent.Reset(); b.unsent.Cap() > 4*jsonbody.SmallBody { // it has held a large response
+		b.unsent = bytes.Buffer{}
+	}
 }
 
 func (b *batchResults) close() error {

@@ -228,7 +228,7 @@ func (c *Client) sendBatch(ctx context.Context, n *node, sent *batch, size int) 
 // readResults passes on each line of the response to a batch of so many creates. It fails unless each create has got one.
 func (c *Client) readResults(body io.Reader, creates int, each func(*protocol.BatchResult)) *Error {
 	lines, seen, missing := bufio.NewScanner(body), make([]bool, creates), creates
-	lines.Buffer(make([]byte, 16<<10), 2*int(min(max(c.maxResponse, 32<<20), 512<<20))+maxProblem) // quoting doubles a body at most
+	lines.Buffer(nil, 2*int(min(max(c.maxResponse, 32<<20), 512<<20))+maxProblem) // quoting doubles a body at most
 	for lines.Scan() {
 		var result protocol.BatchResult
 		err := json.Unmarshal(lines.Bytes(), &result)

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"encoding/json/jsontext"
 	"errors"
 	"fmt"
 	"net/http"
@@ -122,7 +123,8 @@ func (one *creation) encode(data any, o CreateOptions) error {
 		optional = fmt.Appendf(optional, `,"replaces":%s`, encoded(o.Replaces))
 	}
 	one.value = value
-	one.body = slices.Concat([]byte(`{"data":`), value, []byte(`,"idempotencyKey":`), encoded(o.Key), optional, []byte("}"))
+	key, _ := jsontext.AppendQuote(nil, o.Key) // it is ASCII
+	one.body = slices.Concat([]byte(`{"data":`), value, []byte(`,"idempotencyKey":`), key, optional, []byte("}"))
 	return nil
 }
 
