@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -49,9 +50,10 @@ func (f slowSyncFile) Sync() error {
 	return nil // the test survives no power cut
 }
 
-// surge sends creates of 100 kB in an open loop.
+// surge sends requests of 100 kB in an open loop. Each has so many creates.
 type surge struct {
 	*testCluster
+	creates  int
 	resource *fsm.Resource
 	keys     int
 	callers  sync.WaitGroup
@@ -84,10 +86,19 @@ func (s *surge) arrive(perSecond, seconds int) {
 func (s *surge) create(node *Node, key string) (pause time.Duration, ok bool) {
 	done := make(chan error, 1)
 	s.callers.Go(func() {
-		_, err := node.Begin(context.Background(), &fsm.Command{
-			Kind: fsm.Kind_CREATE, Namespace: "default", Key: key, Surface: fsm.Surface_SURFACE_CREATE, Fingerprint: []byte("f"),
-			Ttl: time.Hour.Milliseconds(), Resource: s.resource,
-		}, 0)
+		var creates []*fsm.Command
+		for i := range s.creates {
+			creates = append(creates, &fsm.Command{
+				Kind: fsm.Kind_CREATE, Namespace: "default", Key: fmt.Sprint(key, "-", i), Surface: fsm.Surface_SURFACE_CREATE, Fingerprint: []byte("f"),
+				Ttl: time.Hour.Milliseconds(), Resource: s.resource,
+			})
+		}
+		o, err := node.Begin(context.Background(), fsm.NewBatch(creates), 0)
+		for _, each := range append(o.GetOutcomes(), o) {
+			if err == nil && !slices.Contains([]fsm.Code{fsm.Code_OK, fsm.Code_CREATED, fsm.Code_REPLAY}, each.Code) {
+				s.t.Errorf("%s gets %v", key, each)
+			}
+		}
 		done <- err
 	})
 	select {
@@ -102,8 +113,12 @@ func (s *surge) create(node *Node, key string) (pause time.Duration, ok bool) {
 	}
 }
 
-// With syncs of 250 ms, the cluster stores 20 of these creates a second.
-func TestAClusterWithSlowDisksWorksThroughASurgeAndRecovers(t *testing.T) {
+func TestAClusterWithSlowDisksWorksThroughASurgeAndRecovers(t *testing.T) { surgeAtSlowDisks(t, 1) }
+
+func TestAClusterWithSlowDisksWorksThroughASurgeOfBatches(t *testing.T) { surgeAtSlowDisks(t, 20) }
+
+// With syncs of 250 ms, the cluster stores 20 of these requests a second.
+func surgeAtSlowDisks(t *testing.T, creates int) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
 		var delay atomic.Int64
@@ -111,9 +126,9 @@ func TestAClusterWithSlowDisksWorksThroughASurgeAndRecovers(t *testing.T) {
 			withLatency(cfg)
 			cfg.RequestTimeout, cfg.logOptions.FS = 10*time.Second, slowSyncs{fs.New(), &delay}
 		})
-		document := make([]byte, 100_000)
+		document := make([]byte, 100_000/creates-100) // the rest of a command takes 100 bytes
 		rand.Read(document)
-		s := &surge{testCluster: c, resource: fsm.NewResource(document)}
+		s := &surge{testCluster: c, creates: creates, resource: fsm.NewResource(document)}
 		defer s.callers.Wait()
 		const lease = 3 * time.Second
 		job := c.begin(1, claimOf("job", "a", lease, fsm.OnLapse_BLOCK), 0, fsm.Code_GRANTED).Record.Fence
