@@ -2,6 +2,7 @@ package fsm
 
 import (
 	"bytes"
+	"slices"
 	"testing"
 )
 
@@ -31,4 +32,44 @@ func TestAnErasedKeyHasNoResponseAndDoesNotRunAgain(t *testing.T) {
 		t.Errorf("a node that starts would replay it: %v, %v", w, err)
 	}
 	r.recount()
+}
+
+// marking is a store that notes what its batches ask it to purge.
+type marking struct {
+	Store
+	prefixes *[]string
+}
+
+type markingBatch struct {
+	Batch
+	prefixes *[]string
+}
+
+func (s marking) Batch() Batch { return markingBatch{s.Store.Batch(), s.prefixes} }
+
+func (b markingBatch) Erase(prefix []byte, serial uint64) {
+	*b.prefixes = append(*b.prefixes, string(prefix))
+	b.Batch.Erase(prefix, serial)
+}
+
+// In a small store Pebble soon compacts everything, so a search of its files would miss an erase that asks for no purge.
+func TestAnEraseHasTheRowPurgedHoweverItsResourceEnded(t *testing.T) {
+	for name, end := range map[string]func(r *rig, id string){
+		"it exists": func(*rig, string) {},
+		"deleted":   func(r *rig, id string) { r.do(deleteResource(id)) },
+		"replaced":  func(r *rig, id string) { r.do(stores("b", replacing(id))) },
+		"expired":   func(r *rig, _ string) { r.at(2000).do(expire(9)) },
+		"swept":     func(r *rig, _ string) { r.at(20_000).apply(expire(9), expire(9)) },
+	} {
+		var purged []string
+		r := newRigAt(t, FollowLevel)
+		r.store = marking{r.store, &purged}
+		r.reopen()
+		id := r.idOf(stores("a", lasting(1000)))
+		end(r, id)
+		r.expect(deleteResource(id, erasing), Code_OK)
+		if !slices.Contains(purged, string(appendName(nil, tableResource, "ns", id))) {
+			t.Errorf("%s: purged are %q", name, purged)
+		}
+	}
 }
