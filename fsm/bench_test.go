@@ -273,7 +273,8 @@ func BenchmarkSteadyCreates(b *testing.B) {
 					n++
 					commands = append(commands, &Command{
 						Kind: Kind_CREATE, Surface: Surface_SURFACE_CREATE, Namespace: fmt.Sprint("ns", n%namespaces), Key: hex.EncodeToString(noise[:16]),
-						RequestId: noise[16:32], Fingerprint: noise[32:64], Ttl: 15_000, Resource: NewResource(hex.AppendEncode(nil, noise)),
+						RequestId: noise[16:32], Fingerprint: noise[32:64], Ttl: 15_000, NotAfter: r.now + 10_000,
+						Resource: NewResource(hex.AppendEncode(nil, noise)),
 					})
 				}
 				if o := r.apply(commands...)[perEntry]; o.Code != Code_CREATED {
