@@ -65,7 +65,7 @@ func TestGenerationsEndWhateverSizeDeleteStoredGets(t *testing.T) {
 	}
 }
 
-func TestResourcesShareNoFileWithOtherTables(t *testing.T) {
+func TestResourcesAndUniqueValuesShareNoFileWithRecords(t *testing.T) {
 	p := openPebble(t, "db", PebbleOptions{FS: vfs.NewMem(), GenerationKeys: 4})
 	for i := range 2 { // two generations
 		fill(t, p, fmt.Sprint("o", i), "v", fmt.Sprint("oo", i), "v", fmt.Sprint("r", i), "v", fmt.Sprint("u", i), "v")
@@ -79,7 +79,7 @@ func TestResourcesShareNoFileWithOtherTables(t *testing.T) {
 			got = append(got, fmt.Sprintf("%s to %s", first[prefixSize:], last[prefixSize:]))
 		}
 	}
-	if slices.Sort(got); !slices.Equal(got, []string{"o0 to oo0", "o1 to oo1", "r0 to u0", "r1 to u1"}) {
+	if slices.Sort(got); !slices.Equal(got, []string{"o0 to oo0", "o1 to oo1", "r0 to r0", "r1 to r1", "u0 to u0", "u1 to u1"}) {
 		t.Errorf("the files have %q", got)
 	}
 }

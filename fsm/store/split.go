@@ -17,14 +17,16 @@ import (
 // no older file, and moves down the levels without being rewritten. But if an older file had the
 // end of one table and the start of the next, new keys would belong in the middle of it.
 //
-// A generation's first table gets files of its own. It has the resources (fsm/store.go), which outlive their
-// keys. In shared files, the compaction that drops expired keys would rewrite the resources too.
+// A generation has separate files for its resources, for its records, and for what comes after those, such as the values of unique
+// fields (fsm/store.go). Records expire before the others. In shared files, dropping them would rewrite the others too.
 //
 // The index of expiry times loses keys at its start, and gains them at its end. One file with both would overlap
 // the whole index, and its compaction would rewrite all of it. So a file also ends after the last deleted key.
 type splitter struct {
 	lastDeleted atomic.Pointer[string] // the highest key in no generation that was deleted since the last flush, or nil
 }
+
+const afterRecords = 's'
 
 // noteDeleted is called by the only writer.
 func (s *splitter) noteDeleted(key string) {
@@ -41,8 +43,10 @@ func (s *splitter) split(from []byte) (policy pebble.SpanPolicy, until []byte, e
 	case len(from) == 0 || from[0] == 0xff: // no table comes after 0xff
 		return policy, nil, nil
 	case from[0] == tableGeneration && len(from) >= prefixSize:
-		if end := appendGenerationKey(nil, generationNumber(from), []byte{firstInGeneration + 1}); bytes.Compare(from, end) < 0 {
-			return policy, end, nil
+		for _, table := range []byte{firstInGeneration + 1, afterRecords} {
+			if end := appendGenerationKey(nil, generationNumber(from), []byte{table}); bytes.Compare(from, end) < 0 {
+				return policy, end, nil
+			}
 		}
 		return policy, generationPrefix(tableGeneration, generationNumber(from)+1), nil
 	case deleted != nil && (*deleted)[0] == from[0] && *deleted >= string(from):
