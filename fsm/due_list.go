@@ -73,6 +73,7 @@ func (t *transaction) putList(deadline int64, target []byte, records dueList) {
 		t.value = protowire.AppendVarint(protowire.AppendBytes(t.value, r.key), uint64(r.size))
 	}
 	store.Seal(t.value, appendDueKey(t.dueKey[:0], deadline, target))
+	t.written += len(t.value)
 	t.setDue(deadline, target, t.value)
 }
 
@@ -92,7 +93,9 @@ func openDueList(p Pair) (list dueList, err error) {
 
 // unlist takes the record of the last slot off its list, which is the first of its deadline that reaches its fencing token.
 func (t *transaction) unlist(was indexed) error {
-	t.closeLists()
+	if slices.ContainsFunc(t.openLists, func(l openList) bool { return l.deadline == was.due }) {
+		t.closeLists()
+	}
 	for p, err := range t.batch.Scan(appendDueKey(nil, was.due, dueListTarget(was.listedFence)), appendDueKey(nil, was.due, []byte{dueListMark + 1})) {
 		var list dueList
 		if err == nil {

@@ -85,6 +85,13 @@ func TestARecordThatChangesLeavesItsList(t *testing.T) {
 	r.wantsLists("[again]")
 }
 
+func TestKeysThatAreUsedAgainShareAListToo(t *testing.T) {
+	r := newRigAt(t, FollowLevel)
+	r.apply(stores("a"), stores("b"))
+	r.at(10_000).apply(stores("x", key("a"), notAfter(11_000)), stores("y", key("b"), notAfter(11_000)))
+	r.wantsLists("[a b]")
+}
+
 func TestADamagedDueListRemovesNothing(t *testing.T) {
 	r := newRigAt(t, FollowLevel)
 	r.apply(stores("a"), stores("b", ttl(20_000)))

@@ -54,6 +54,10 @@ func (o *overlay) Get(key []byte) ([]byte, error) {
 }
 
 func (o *overlay) Set(key, value []byte) {
+	if i, ok := o.places[string(key)]; ok && len(value) < len(o.writes[i].value) { // a due list shrinks with each key that leaves it
+		o.writes[i].value = append(o.writes[i].value[:0], value...)
+		return
+	}
 	o.values = append(o.values, value...)
 	o.add(write{key: string(key), value: o.values[len(o.values)-len(value):]}) // never nil, even if value is
 }

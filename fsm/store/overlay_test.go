@@ -23,6 +23,19 @@ func TestAScanInABatchReadsOnlyTheWritesThatItYields(t *testing.T) {
 	}
 }
 
+func TestAValueThatShrinksTakesNoMoreMemory(t *testing.T) {
+	b := NewMem().Batch()
+	b.Set([]byte("k"), []byte("0123456789"))
+	b.Set([]byte("next"), []byte("other"))
+	for _, value := range []string{"abcdef", "x", ""} {
+		b.Set([]byte("k"), []byte(value))
+		wantScan(t, b, "", "z", "k="+value, "next=other")
+	}
+	if held := len(b.(*overlay).values); held != 15 {
+		t.Errorf("the batch holds %d bytes", held)
+	}
+}
+
 func TestAScanInABatchSeesTheKeysFromBeforeItsStart(t *testing.T) {
 	b := NewMem().Batch()
 	for _, key := range []string{"a", "b", "d", "f"} {
