@@ -90,6 +90,7 @@ type generation struct {
 	keys     int    // how many are stored
 	size     int    // bytes of these keys and their values
 	swept    int    // about how many swept rows it has besides (swept.go)
+	spared   int    // how often deleteSweptRows has left those
 	moveFrom []byte // the first key in Pebble that moveKeys has yet to move
 	tracked  bool   // it has or had an index file, so batches record in tableIndex which keys it loses (see indexing)
 

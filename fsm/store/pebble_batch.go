@@ -145,7 +145,7 @@ func (w *pebbleBatch) writeKey(b *pebble.Batch, x write, h uint64, c *changes) e
 	switch current := w.generations.current(); {
 	case value == nil && at.generation == nil: // there is nothing to delete
 		return nil
-	case value == nil && at.generation != current && 0 < x.deadline && x.deadline <= w.newSweptUntil: // it stays as a swept row
+	case value == nil && at.tracked && 0 < x.deadline && x.deadline <= w.newSweptUntil: // it stays as a swept row
 		c.removed = append(c.removed, removedKey{h, at})
 		at.swept++
 		return nil

@@ -81,7 +81,7 @@ func (p *Pebble) compactSweptTables(ctx context.Context) error {
 
 // deletedShare estimates which share of the keys is deleted, in the files that overlap table.
 func deletedShare(table pebble.SSTableInfo, all []pebble.SSTableInfo) float64 {
-	if table.Properties.NumRangeDeletions > 0 { // one of them deletes a whole generation
+	if table.Properties.NumRangeDeletions > 0 { // each deletes a whole generation, or adjacent swept rows
 		return 1
 	}
 	var deleted, stored uint64

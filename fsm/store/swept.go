@@ -15,15 +15,15 @@ import (
 )
 
 // To delete a key costs Pebble about as much as to write it. So the sweep of a value with a deadline (SealWithDeadline)
-// writes nothing to a full generation. The key leaves the hash index and the counts as usual, and its row stays as a
-// swept row. The batch stores up to which deadline all values are swept, and every read skips those:
+// writes no deletion to a generation with an index file. The key leaves the hash index and the counts as usual,
+// and its row stays as a swept row. The batch stores up to which deadline all values are swept, and every read skips those:
 //
 //	'w' 0         swept until 12:00:00
 //	'z' 3 "r…a"   deadline 11:59:58      a swept row
 //	'z' 3 "r…b"   deadline 12:00:07
 //	'z' 9 "r…a"   deadline 13:00:00      the same key, stored again
 //
-// Swept rows leave the disk with their generation, or in deleteSweptRows, which often needs only one deletion for all.
+// Swept rows leave the disk with their generation, or in deleteSweptRows.
 var sweptUntilKey = []byte{tableSeed, 0}
 
 // Swept implements Batch.
@@ -63,15 +63,24 @@ func withoutSwept(r iterable, rows iter.Seq2[Pair, error]) iter.Seq2[Pair, error
 	}
 }
 
-// deleteSweptRows deletes the swept rows of each full generation in which they are at least minShare of the rows.
+// maxSparedPasses is how often deleteSweptRows passes over a few swept rows, before it reads their generation for them.
+const maxSparedPasses = 30
+
+// deleteSweptRows deletes the swept rows of each full generation in which they are at least minShare of the rows, or have waited for long.
 func (p *Pebble) deleteSweptRows(ctx context.Context, minShare float64) error {
 	if err := p.loading.wait(); err != nil {
 		return err
 	}
-	for _, g := range p.generations.list() {
+	p.writing.Lock()
+	all := slices.Concat(p.generations.all[:len(p.generations.all)-1], p.generations.empty) // an idle store does not drop the empty ones
+	p.writing.Unlock()
+	for _, g := range all {
 		p.writing.Lock()
 		swept, until := g.swept, p.sweptUntil.Load()
-		worthIt := swept > 0 && float64(swept) >= minShare*float64(swept+g.keys) && g != p.generations.current()
+		if swept > 0 {
+			g.spared++
+		}
+		worthIt := swept > 0 && (float64(swept) >= minShare*float64(swept+g.keys) || g.spared > maxSparedPasses)
 		p.writing.Unlock()
 		if !worthIt {
 			continue
@@ -80,7 +89,7 @@ func (p *Pebble) deleteSweptRows(ctx context.Context, minShare float64) error {
 			return storeError("delete swept rows", err)
 		}
 		p.writing.Lock()
-		g.swept = max(g.swept-swept, 0)
+		g.swept, g.spared = max(g.swept-swept, 0), 0
 		p.writing.Unlock()
 	}
 	return nil
@@ -91,8 +100,8 @@ func (p *Pebble) deleteSweptRowsOf(ctx context.Context, g *generation, until int
 	var keys [][]byte
 	var work yield.Meter
 	passedLive, adjacent := false, true // adjacent: no live row is between the keys
-	_, to := g.bounds()
-	for row, err := range scanRange(p.db, appendGenerationKey(nil, g.number, []byte{firstInGeneration + 1}), to) {
+	from, to := appendGenerationKey(nil, g.number, []byte{firstInGeneration + 1}), appendGenerationKey(nil, g.number, []byte{afterRecords})
+	for row, err := range scanRange(p.db, from, to) {
 		if err := errors.Join(err, ctx.Err()); err != nil {
 			return err
 		}

@@ -57,11 +57,11 @@ func TestSweptKeysStayDeletedThroughKillsMovesAndIndexing(t *testing.T) {
 					models = append(models, model)
 					sweptRows += len(under(t, p, tableGeneration)) - len(model)
 					switch rng.IntN(8) {
-					case 0, 1:
+					case 0, 1, 2, 3:
 						indexAll(t, p)
-					case 2, 3:
+					case 4, 5:
 						check(t, p.Sync())
-					case 4:
+					case 6:
 						check(t, p.DropSwept(t.Context()))
 					}
 					wantExactly(t, p, model)
@@ -129,6 +129,27 @@ func TestSweptRowsLeaveTheDisk(t *testing.T) {
 					wantAll(t, p, model)
 				})
 			}
+		}
+	}
+}
+
+func TestAFewSweptRowsLeaveTheDiskToo(t *testing.T) {
+	p, model := openPebble(t, "db", PebbleOptions{FS: vfs.NewMem(), GenerationKeys: 20}), map[string]string{}
+	for i := range 41 { // the first generation keeps all but one of its keys, and the second none
+		key := fmt.Sprintf("r%02d", i)
+		if model[key] = "lasts"; i >= 19 && i < 40 {
+			model[key] = withDeadline(key, 5)
+		}
+		fill(t, p, key, model[key])
+	}
+	indexAll(t, p)
+	b := p.Batch()
+	sweep(b, model, 5, nil)
+	check(t, b.Commit())
+	for pass := range maxSparedPasses + 1 {
+		check(t, p.DropSwept(t.Context()))
+		if left := len(under(t, p, tableGeneration)) - len(model); left != min(maxSparedPasses-pass, 1) {
+			t.Fatalf("after pass %d, %d swept rows are left", pass, left)
 		}
 	}
 }
