@@ -42,6 +42,7 @@ func TestSweptKeysStayDeletedThroughKillsMovesAndIndexing(t *testing.T) {
 				kept, _ := strconv.Atoi(string(last))
 				models = models[:kept+1]
 				wantExactly(t, p, models[kept])
+				indexAll(t, p)
 				for range rng.IntN(12) {
 					now := len(models)
 					model, b := maps.Clone(models[now-1]), numbering{p, now}.Batch()
@@ -76,6 +77,11 @@ func TestSweptKeysStayDeletedThroughKillsMovesAndIndexing(t *testing.T) {
 				}
 				disk = disk.CrashClone(vfs.CrashCloneCfg{UnsyncedDataPercent: 100 * rng.IntN(2), RNG: rng})
 				check(t, p.Close())
+				for _, path := range indexFiles(t, disk, "db") {
+					if rng.IntN(2) == 0 { // it is written again, from rows of which some are swept
+						check(t, disk.Remove(path))
+					}
+				}
 			}
 			if sweptRows < 100 {
 				t.Errorf("only %d swept rows were seen", sweptRows)
