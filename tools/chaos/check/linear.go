@@ -87,7 +87,12 @@ const shortSearch = 2000
 // An outage leaves many operations that may take effect at any later time. After one wrong choice,
 // porcupine tries all their orders, and 8 of them have 40,320. But hardly any has had an effect, and an
 // order that needs none, one or two of them is also valid with the rest at its end. So those come first.
+// Slow calls add operations without a response too (secondGrant), so the very first search has none of either kind.
 func (m model) verdict(ops []*operation, limits bounds) porcupine.CheckResult {
+	responded := slices.DeleteFunc(slices.Clone(ops), func(op *operation) bool { return op.result == noResponse })
+	if len(responded) < len(ops) && m.search(responded, bounds{limits.timeout, shortSearch}) == porcupine.Ok {
+		return porcupine.Ok
+	}
 	var certain, open []*operation
 	for _, op := range ops {
 		if op.result == noResponse && op.end == history.Never {

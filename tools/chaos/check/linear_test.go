@@ -98,3 +98,20 @@ func TestAWrongFirstChoiceIsTakenBackSoon(t *testing.T) {
 		t.Errorf("the full search said %s and the verdict is %s, want %s and %s", full, got, porcupine.Unknown, porcupine.Ok)
 	}
 }
+
+// Each retry that waits through an outage may have been granted the key unseen. None was, and the search must see that soon.
+func TestSlowRetriesDoNotExhaustTheSearch(t *testing.T) {
+	s := newStory()
+	s.policy, s.ttl = history.Retry, ms(6000)
+	for i := range 8 {
+		s.refused(history.Claim, i, 5000+i, "in-progress")
+	}
+	s.claim(4000, 4900, 1, 1)
+
+	o := Options{KeyTimeout: 24 * time.Hour, KeySteps: 20_000}.withDefaults()
+	k := byKey(&s.h)[0]
+	m, ops := model{o}, operations(k.calls, k.effects, o)
+	if full, got := m.search(ops, o.bounds()), m.verdict(ops, o.bounds()); full != porcupine.Unknown || got != porcupine.Ok {
+		t.Errorf("the full search said %s and the verdict is %s, want %s and %s", full, got, porcupine.Unknown, porcupine.Ok)
+	}
+}
