@@ -133,8 +133,11 @@ func (f *injection) awaitInstall(ctx context.Context, follower, killed *Node, ar
 		installs = count
 		return err == nil && count > 0
 	})
-	leader := f.leadershipOf(bound, f.others(killed)).Leader
-	replaced := leader != nil && leader != killed
+	// The follower responds to no heartbeat during a long install, so the new leader may have stepped down meanwhile.
+	replaced := await(bound, "a leader", func() bool {
+		leader := f.leadershipOf(bound, f.others(killed)).Leader
+		return leader != nil && leader != killed
+	}) == nil
 	if !arriving || installs == 0 || !replaced {
 		f.evidence = nil // so the fault does not count
 		return ctx.Err()
