@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/onced/onced/fsm/store"
 )
 
 // stores returns a create of FollowLevel, whose request and key have this name.
@@ -135,6 +137,29 @@ func TestASalvageRevivesNoResource(t *testing.T) {
 				t.Errorf("the tables %q have keys", r.tables())
 			}
 		})
+	}
+}
+
+func TestASalvageSaysIfItMayReviveAResource(t *testing.T) {
+	r := newRigAt(t, FollowLevel)
+	r.do(deleteResource(r.idOf(stores("deleted"))))
+	for lost, want := range map[string]bool{"d": false, "o": false, "do": true} {
+		s, err := NewSalvage(store.NewMem(), func(yield func(Pair, error) bool) {
+			for p, err := range r.store.Scan(nil, nil) {
+				if _, isEnd := splitEndKey(p.Key); strings.Contains(lost, string(p.Key[:1])) && (isEnd || p.Key[0] == tableDue) {
+					p, err = Pair{}, &store.Gap{From: p.Key, To: endKey(p.Key)}
+				}
+				if !yield(p, err) {
+					return
+				}
+			}
+		})
+		if err != nil {
+			t.Fatal(err)
+		}
+		if loss, err := s.Finish(); err != nil || loss.Revives != want {
+			t.Errorf("with %q lost, the loss is %+v, %v", lost, loss, err)
+		}
 	}
 }
 

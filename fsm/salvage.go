@@ -27,6 +27,7 @@ type Salvage struct {
 	refused    map[Key]bool // the keys whose response in the log was refused (see Apply)
 	unreplaced []Key        // the keys whose replace in the log was refused
 	gaps       []IDRange    // where the last pass could not read resources
+	dueGap     bool         // a part of the due index could not be read
 }
 
 // Loss is what a Salvage could not read.
@@ -38,6 +39,9 @@ type Loss struct {
 	// others are in ResourceRanges.
 	ResourceIDs    []Key
 	ResourceRanges []IDRange
+	// Revives says that an End may be lost together with its entry in the due index, which is its only other trace. A resource
+	// that had ended would then exist again, and Resources would be too low.
+	Revives bool
 }
 
 // IDRange is the resources from First to Last, in the order of namespace and id. A zero Key is no bound.
@@ -129,7 +133,8 @@ func NewSalvage(into Store, readable iter.Seq2[Pair, error]) (*Salvage, error) {
 	}
 	s.loss.Resources = max(resources-t.meta.Resources, 0)
 	s.loss.Unnamed = records - (t.meta.Claimed + t.meta.Completed + t.meta.Unknown)
-	if int64(len(s.loss.ResourceIDs)) < s.loss.Resources {
+	s.loss.Revives = s.dueGap && len(s.gaps) > 0 && t.meta.Ends > 0
+	if s.loss.Revives || int64(len(s.loss.ResourceIDs)) < s.loss.Resources {
 		s.loss.ResourceRanges = s.gaps
 	}
 	if err := t.commit(); err != nil {
@@ -211,12 +216,15 @@ func (s *Salvage) pass(t *transaction, readable iter.Seq2[Pair, error], visit fu
 	return nil
 }
 
-// noteGap notes which resources lie between two keys of the store. A nil to is no bound.
+// noteGap notes what lies between two keys of the store. A nil to is no bound.
 func (s *Salvage) noteGap(from, to []byte) {
-	table := []byte{tableResource}
-	if bytes.Compare(from, []byte{tableResource + 1}) >= 0 || to != nil && bytes.Compare(to, table) <= 0 {
+	touches := func(table byte) bool {
+		return bytes.Compare(from, []byte{table + 1}) < 0 && (to == nil || bytes.Compare(to, []byte{table}) > 0)
+	}
+	if s.dueGap = s.dueGap || touches(tableDue); !touches(tableResource) {
 		return
 	}
+	table := []byte{tableResource}
 	bound := func(key []byte) Key {
 		if !bytes.HasPrefix(key, table) {
 			return Key{}

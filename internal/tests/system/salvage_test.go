@@ -303,7 +303,7 @@ func checkRestored(t *testing.T, backup, said string, writes []*acknowledged) {
 			slices.ContainsFunc(ranges, func(r []string) bool { return (r[1] == "the" || r[1] <= id) && (r[2] == "the" || id <= r[2]) })
 	}
 	last := number(`writes after log entry (\d+)`, 1<<63)
-	var runAgain, lostResources uint64
+	var runAgain, lostResources, revived uint64
 	for _, w := range writes {
 		if w.createdAt > last {
 			break
@@ -329,14 +329,16 @@ func checkRestored(t *testing.T, backup, said string, writes []*acknowledged) {
 		orFatal(t, err)
 		switch {
 		case resource != nil && w.deletedAt != 0 && w.deletedAt <= last:
-			t.Errorf("the deleted resource %s is back", w.id)
+			if revived++; !strings.Contains(said, "resources may be back") {
+				t.Errorf("the deleted resource %s is back, and that is not reported", w.id)
+			}
 		case resource == nil && w.deletedAt == 0:
 			if lostResources++; !reported(w.id) {
 				t.Errorf("the resource %s is lost, and not reported", w.id)
 			}
 		}
 	}
-	if runAgain > number(`(\d+) keys whose names are lost`, 0) || lostResources > number(`and (\d+) resources`, 0) {
+	if runAgain > number(`(\d+) keys whose names are lost`, 0) || lostResources > number(`and (\d+) resources`, 0)+revived {
 		t.Errorf("%d keys would run again, and %d resources are lost", runAgain, lostResources)
 	}
 }

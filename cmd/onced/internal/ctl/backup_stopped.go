@@ -83,6 +83,9 @@ func printDamage(w io.Writer, d backup.Damage) {
 	for _, r := range d.Loss.ResourceRanges {
 		fmt.Fprintf(w, "Resources may be lost from %s to %s\n", name(r.First, "the first"), name(r.Last, "the last"))
 	}
+	if d.Loss.Revives {
+		fmt.Fprintln(w, "Warning: deleted, replaced and expired resources may be back, and more resources may be lost than are counted. After a restore, delete such resources again.")
+	}
 }
 
 // describeLoss says what a backup lacks. index and at are those of its last log entry.
