@@ -329,8 +329,9 @@ func checkRestored(t *testing.T, backup, said string, writes []*acknowledged) {
 		orFatal(t, err)
 		switch {
 		case resource != nil && w.deletedAt != 0 && w.deletedAt <= last:
-			if revived++; !strings.Contains(said, "resources may be back") {
-				t.Errorf("the deleted resource %s is back, and that is not reported", w.id)
+			// An end and its due entry are in different files, so only a damaged MANIFEST can lose both.
+			if revived++; !strings.Contains(said, "resources may be back") || !regexp.MustCompile(`MANIFEST-\d+ is damaged`).MatchString(said) {
+				t.Errorf("the deleted resource %s is back, unreported or after damage to one file", w.id)
 			}
 		case resource == nil && w.deletedAt == 0:
 			if lostResources++; !reported(w.id) {
