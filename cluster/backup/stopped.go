@@ -27,6 +27,9 @@ import (
 // ErrPartial is the error of WriteStopped for a data directory that needs SalvageStopped.
 var ErrPartial = errors.New("a backup would be partial")
 
+// ErrRevives is the error of SalvageStopped for a store that may have lost the ends of resources.
+var ErrRevives = errors.New("deleted, erased, replaced and expired resources may come back")
+
 // WriteStopped writes a backup of the data directory of a node that is not running. It is for a
 // cluster that has lost its quorum.
 //
@@ -38,9 +41,10 @@ func WriteStopped(ctx context.Context, dataDir string, w io.Writer, progress fsm
 }
 
 // SalvageStopped is WriteStopped for a directory that may be damaged. The backup has what is readable, and
-// blocks the keys that the store has lost (fsm.Salvage).
-func SalvageStopped(ctx context.Context, dataDir string, w io.Writer, progress fsm.Progress) (Damage, error) {
-	b := &stoppedBackup{dataDir: dataDir, out: w, progress: progress, mayBePartial: true}
+// blocks the keys that the store has lost (fsm.Salvage). Nothing can stand in for the lost end of a resource,
+// so if one may be lost, it returns ErrRevives unless mayRevive is set.
+func SalvageStopped(ctx context.Context, dataDir string, w io.Writer, mayRevive bool, progress fsm.Progress) (Damage, error) {
+	b := &stoppedBackup{dataDir: dataDir, out: w, progress: progress, mayBePartial: true, mayRevive: mayRevive}
 	if err := b.run(ctx); err != nil {
 		return Damage{}, err
 	}
@@ -75,6 +79,7 @@ type stoppedBackup struct {
 	out          io.Writer
 	progress     fsm.Progress
 	mayBePartial bool
+	mayRevive    bool
 
 	begun    bool // out has got bytes, so there can be no second attempt
 	damage   Damage
@@ -103,7 +108,7 @@ func (b *stoppedBackup) run(ctx context.Context) (err error) {
 		b.damage.Store = b.explain(err)
 		err = b.attempt(ctx)
 	}
-	if errors.Is(err, errNothingLeft) || errors.Is(err, fsm.ErrNoMeta) || store.IsDamage(err) && !b.begun {
+	if errors.Is(err, errNothingLeft) || errors.Is(err, fsm.ErrNoMeta) || errors.Is(err, ErrRevives) || store.IsDamage(err) && !b.begun {
 		why := withCause(err, cmp.Or(b.damage.Log, b.damage.Store))
 		return fmt.Errorf("the data directory %s cannot be saved: %w. Keep the directory, and see \"No store is intact\" in docs/runbook.md", b.dataDir, why)
 	}
@@ -170,6 +175,9 @@ func (b *stoppedBackup) writeFork(ctx context.Context, fail func(error), fork *s
 	}
 	if err = cmp.Or(ctx.Err(), err); err != nil {
 		return err
+	}
+	if b.damage.Loss.Revives && !b.mayRevive {
+		return ErrRevives
 	}
 	copied, err := state.Open(filepath.Dir(fork.StoreDir()), state.Options{Closed: ctx.Done(), OnFatal: fail})
 	if err != nil {

@@ -45,6 +45,43 @@ func TestADamagedDirectoryIsSavedOrRefused(t *testing.T) {
 	}
 }
 
+// A resource's end and its entry in the due index are in different files. Nothing else says that it was deleted.
+func TestABackupRevivesAResourceOnlyIfItIsAllowedTo(t *testing.T) {
+	t.Parallel()
+	c := newProcesses(t, 1)
+	c.start(0)
+	c.awaitReady()
+	dir := c.nodes[0].Dir
+	flush := func() []string {
+		c.must("backup", "-")
+		return files(t, dir, "state", "store-*", "*.sst")
+	}
+	var resource struct{ ID string }
+	orFatal(t, json.Unmarshal([]byte(c.mustCreate(0, "first", `"first"`).body), &resource))
+	withResource := flush()
+	c.must("resource", "delete", resource.ID)
+	withEnd := flush()
+	c.mustCreate(0, "second", `"second"`)
+	c.terminate(0)
+	for _, table := range withEnd {
+		if !slices.Contains(withResource, table) {
+			orFatal(t, os.Remove(table))
+		}
+	}
+
+	file := filepath.Join(t.TempDir(), "left")
+	_, said, err := operate(t, nil, "backup", "--data-dir", dir, file)
+	if _, missing := os.Stat(file); err == nil || missing == nil || !strings.Contains(said, "--allow-revived") {
+		t.Fatalf("the backup was not refused, or names no way out: %s", said)
+	}
+	_, said, err = operate(t, nil, "backup", "--data-dir", dir, file, "--allow-revived")
+	if err == nil || !strings.Contains(said, "resources may be back") {
+		t.Errorf("the backup passes for a whole one, or does not say what is back: %s", said)
+	}
+	_, _, err = operate(t, nil, "restore", file, "--data-dir", t.TempDir())
+	orFatal(t, err)
+}
+
 // acknowledged is a create that a node has responded to.
 type acknowledged struct {
 	key, id, body        string
@@ -303,7 +340,7 @@ func checkRestored(t *testing.T, backup, said string, writes []*acknowledged) {
 			slices.ContainsFunc(ranges, func(r []string) bool { return (r[1] == "the" || r[1] <= id) && (r[2] == "the" || id <= r[2]) })
 	}
 	last := number(`writes after log entry (\d+)`, 1<<63)
-	var runAgain, lostResources, revived uint64
+	var runAgain, lostResources uint64
 	for _, w := range writes {
 		if w.createdAt > last {
 			break
@@ -329,17 +366,14 @@ func checkRestored(t *testing.T, backup, said string, writes []*acknowledged) {
 		orFatal(t, err)
 		switch {
 		case resource != nil && w.deletedAt != 0 && w.deletedAt <= last:
-			// An end and its due entry are in different files, so only a damaged MANIFEST can lose both.
-			if revived++; !strings.Contains(said, "resources may be back") || !regexp.MustCompile(`MANIFEST-\d+ is damaged`).MatchString(said) {
-				t.Errorf("the deleted resource %s is back, unreported or after damage to one file", w.id)
-			}
+			t.Errorf("the deleted resource %s is back", w.id)
 		case resource == nil && w.deletedAt == 0:
 			if lostResources++; !reported(w.id) {
 				t.Errorf("the resource %s is lost, and not reported", w.id)
 			}
 		}
 	}
-	if runAgain > number(`(\d+) keys whose names are lost`, 0) || lostResources > number(`and (\d+) resources`, 0)+revived {
+	if runAgain > number(`(\d+) keys whose names are lost`, 0) || lostResources > number(`and (\d+) resources`, 0) {
 		t.Errorf("%d keys would run again, and %d resources are lost", runAgain, lostResources)
 	}
 }

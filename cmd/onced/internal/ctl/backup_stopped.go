@@ -28,9 +28,12 @@ func (c *BackupCmd) fromDataDir(s *console.Session, progress *progress) error {
 	}
 	var damage backup.Damage
 	err := c.writeFrom(s, progress, func(ctx context.Context, dataDir string, w io.Writer, checked fsm.Progress) (err error) {
-		damage, err = backup.SalvageStopped(ctx, dataDir, w, checked)
+		damage, err = backup.SalvageStopped(ctx, dataDir, w, c.AllowRevived, checked)
 		return err
 	})
+	if errors.Is(err, backup.ErrRevives) {
+		return fmt.Errorf("%w. If you have no better copy, and will delete those resources again, pass --allow-revived", err)
+	}
 	if err != nil || damage.Lost() == nil {
 		return err
 	}
@@ -84,7 +87,7 @@ func printDamage(w io.Writer, d backup.Damage) {
 		fmt.Fprintf(w, "Resources may be lost from %s to %s\n", name(r.First, "the first"), name(r.Last, "the last"))
 	}
 	if d.Loss.Revives {
-		fmt.Fprintln(w, "Warning: deleted, replaced and expired resources may be back, and more resources may be lost than are counted. After a restore, delete such resources again.")
+		fmt.Fprintln(w, "Warning: deleted, erased, replaced and expired resources may be back, and more resources may be lost than are counted. After a restore, delete such resources again.")
 	}
 }
 
