@@ -19,7 +19,7 @@ import (
 )
 
 // This file lets the overlapping creates for a node share a request, a batch. It is only another way to make one try at one
-// node: each call keeps its own deadline, error and retries.
+// node: each call keeps its own deadline, error and retries. The batch has the limits of a try, so a create needs no timer for them.
 //
 //	a create overlaps another     its request has protocol.BatchHeader
 //	its response has it too       later creates for that node queue, and leave together as soon as a batch may
@@ -62,6 +62,7 @@ type line struct {
 	response *nodeResponse // both this and failed are nil if the create must be sent singly
 	failed   *Error
 	cutOff   bool
+	endedBy  context.Context // that of its batch, if the end of that has failed it
 }
 
 type batch struct {
@@ -88,15 +89,16 @@ func (b *batcher) acceptOffer() {
 	b.offered = !time.Now().Before(b.pausedUntil)
 }
 
-// sendInBatch makes one try of a create at n. It returns nil, nil if the create must be sent singly.
-func (c *Client) sendInBatch(ctx context.Context, n *node, q *request, token string) (*nodeResponse, *Error) {
+// sendInBatch makes one try of a create at n. It returns neither a response nor an error if the create must be sent singly.
+// The context is the one that has limited the try: ctx, or that of a batch that was given up.
+func (c *Client) sendInBatch(ctx context.Context, n *node, q *request) (context.Context, *nodeResponse, *Error) {
 	b := &n.batcher
 	b.mu.Lock()
 	if !b.offered || len(q.body) > maxLine || b.held >= maxHeld || b.heldBytes >= maxHeldBytes {
 		b.mu.Unlock()
-		return nil, nil
+		return ctx, nil, nil
 	}
-	l := &line{body: q.body, token: token, done: make(chan struct{})}
+	l := &line{body: q.body, token: *c.token.Load(), done: make(chan struct{})}
 	b.queue, b.held, b.heldBytes = append(b.queue, l), b.held+1, b.heldBytes+len(l.body)
 	c.startBatch(n)
 	b.mu.Unlock()
@@ -112,7 +114,7 @@ func (c *Client) sendInBatch(ctx context.Context, n *node, q *request, token str
 		b.mu.Unlock()
 	}
 	q.cutOff = l.cutOff
-	return l.response, l.failed
+	return cmp.Or(l.endedBy, ctx), l.response, l.failed
 }
 
 // end gives l its result, unless it has one. The mutex must be held.
@@ -198,6 +200,8 @@ func (c *Client) sendBatch(ctx context.Context, n *node, sent *batch, size int) 
 			}
 		})
 	}
+	ctx, stop := c.limitTry(ctx, n, c.nodeTimeout, true)
+	defer stop()
 	_, failed := c.send(ctx, n, q, sent.lines[0].token)
 	if failed == nil {
 		return
@@ -210,6 +214,9 @@ func (c *Client) sendBatch(ctx context.Context, n *node, sent *batch, size int) 
 			b.end(l, nil, nil)
 		} else if !l.ended {
 			l.cutOff = q.cutOff
+			if ctx.Err() != nil {
+				l.endedBy = ctx
+			}
 			b.end(l, nil, failed.clone())
 		}
 	}
