@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"github.com/cockroachdb/pebble/v2"
+	"github.com/cockroachdb/pebble/v2/vfs"
 )
 
 // compactions wraps Pebble's scheduler, and refuses all compactions until the store is open.
@@ -66,3 +67,19 @@ func (c *compactions) UpdateGetAllowedWithoutPermission() {
 	c.failed.Store(false)
 	go c.startWaiting()
 }
+
+// narrowFS keeps Pebble from rewriting large files that overlap no others, such as those of new resources.
+//
+// Pebble widens a compaction to the neighbouring files, but moves a file that it compacts alone. The widening
+// merges small files, and for large ones only costs a rewrite. It has no option, but stops at a quarter of the free disk space.
+// That is Pebble's only use for this figure, so narrowFS reports less.
+type narrowFS struct{ vfs.FS }
+
+// maxWidenedBytes is the size up to which Pebble widens a compaction.
+const maxWidenedBytes = 8 << 20
+
+func (narrowFS) GetDiskUsage(string) (vfs.DiskUsage, error) {
+	return vfs.DiskUsage{AvailBytes: 4 * maxWidenedBytes, TotalBytes: 4 * maxWidenedBytes}, nil
+}
+
+func (fs narrowFS) Unwrap() vfs.FS { return fs.FS }

@@ -12,6 +12,8 @@ import (
 
 	"github.com/cockroachdb/pebble/v2"
 	"github.com/cockroachdb/pebble/v2/vfs"
+
+	"github.com/onced/onced/internal/tests/eventually"
 )
 
 // rewrite writes all rows of a store again, into several tables that overlap, and does not compact
@@ -144,5 +146,28 @@ func TestACompactionReportsTheDamageOfAKeyThatWasDeletedUnread(t *testing.T) {
 		if got, err := p.Get([]byte(key)); err != nil || string(got) != want {
 			t.Errorf("%s is %.20q, %v, want %q", key, got, err, want)
 		}
+	}
+}
+
+// As with resources: each flush has ordered keys, beside a key that every batch changes.
+func TestLargeFilesThatOverlapNoOthersAreNotRewritten(t *testing.T) {
+	const flushes, values, valueBytes = 4, 100, maxWidenedBytes / 100
+	p := openPebble(t, "store", PebbleOptions{FS: vfs.NewMem()})
+	value := make([]byte, valueBytes)
+	for flush := range flushes {
+		b := p.Batch()
+		b.Set([]byte("m"), []byte(rand.Text()))
+		for i := range values {
+			rand.Read(value)
+			b.Set(fmt.Appendf(nil, "o%05d", flush*values+i), value)
+		}
+		check(t, errors.Join(b.Commit(), p.Sync()))
+		eventually.True(t, "the compactions to end", func() bool {
+			m := p.db.Metrics()
+			return m.Levels[0].Sublevels < 2 && m.Compact.NumInProgress == 0
+		})
+	}
+	if rewritten := p.db.Metrics().Total().TableBytesCompacted; p.Compactions() == 0 || rewritten > valueBytes {
+		t.Errorf("%d compactions have rewritten %d bytes", p.Compactions(), rewritten)
 	}
 }

@@ -54,8 +54,8 @@ func (p *Pebble) DropSwept(ctx context.Context) error {
 }
 
 // compactSweptTables frees the space of a table that loses its keys in their order, like the index of expiry times. Each flush writes
-// a file with only such deletions (split.go). As those files overlap no others in L0, Pebble would wait for 500 of them, and
-// keep the keys that they delete: 1.3 GB at 1,000 expiring resources a second. Their compaction writes almost nothing.
+// a file with only such deletions (split.go). As those files overlap no others in L0, Pebble is in no hurry with them, and
+// keeps the keys that they delete. Their compaction writes almost nothing.
 func (p *Pebble) compactSweptTables(ctx context.Context) error {
 	levels, err := p.db.SSTables(pebble.WithProperties(), pebble.WithKeyRangeFilter([]byte{0}, []byte{firstInGeneration}))
 	if err != nil {
