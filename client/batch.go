@@ -62,7 +62,7 @@ type line struct {
 	response *nodeResponse // both this and failed are nil if the create must be sent singly
 	failed   *Error
 	cutOff   bool
-	endedBy  context.Context // that of its batch, if the end of that has failed it
+	endedBy  context.Context // that of the batch whose timeout or hang has failed it
 }
 
 type batch struct {
@@ -209,27 +209,38 @@ func (c *Client) sendBatch(ctx context.Context, n *node, sent *batch, size int) 
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	refused := failed.Status != 0 && failed.Status != http.StatusTooManyRequests && failed.Status < http.StatusInternalServerError
+	var endedBy context.Context
+	if cause := context.Cause(ctx); cause == errHangs || cause == context.DeadlineExceeded {
+		endedBy = ctx
+	}
 	for _, l := range sent.lines {
 		if refused {
 			b.end(l, nil, nil)
 		} else if !l.ended {
-			l.cutOff = q.cutOff
-			if ctx.Err() != nil {
-				l.endedBy = ctx
-			}
+			l.cutOff, l.endedBy = q.cutOff, endedBy
 			b.end(l, nil, failed.clone())
 		}
 	}
 	if refused && failed.Status != http.StatusUnauthorized {
 		b.pausedUntil = time.Now().Add(refusedPause)
 	}
-	if refused || failed.Status == 0 { // a single create knows how to replace a token or a dead connection
-		b.offered = false
-		for _, l := range b.queue {
-			b.end(l, nil, nil)
-		}
-		b.queue = nil
+	if refused || failed.Status == 0 {
+		b.withdrawOffer(endedBy)
 	}
+}
+
+// withdrawOffer empties the queue. Its creates are sent singly, as a single create knows how to replace a token or a dead
+// connection. But if the node has let a batch's context end, they do not wait for it a second time. The mutex must be held.
+func (b *batcher) withdrawOffer(endedBy context.Context) {
+	for _, l := range b.queue {
+		if endedBy == nil {
+			b.end(l, nil, nil)
+		} else if !l.ended {
+			l.endedBy = endedBy
+			b.end(l, nil, noResponse("a node did not respond", context.Cause(endedBy), hadNoEffect))
+		}
+	}
+	b.offered, b.queue = false, nil
 }
 
 // readResults passes on each line of the response to a batch of so many creates. It fails unless each create has got one.

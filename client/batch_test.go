@@ -231,6 +231,35 @@ func TestACreateNeitherFailsNorWaitsForItsNeighbours(t *testing.T) {
 	})
 }
 
+// The node responds to probes, as if only its disk hung. So only the limit of a try ends its batches.
+func TestCreatesThatQueueForAHungNodeLeaveItWithItsFirstBatch(t *testing.T) {
+	t.Parallel()
+	virtual.Test(t, func(t *testing.T) {
+		var hangs atomic.Bool
+		hung := behind(t, func(w http.ResponseWriter, r *http.Request, node http.Handler) {
+			if !hangs.Load() {
+				node.ServeHTTP(w, r)
+				return
+			}
+			_, _ = io.Copy(io.Discard, r.Body)
+			<-r.Context().Done()
+		})
+		working := behind(t, func(w http.ResponseWriter, r *http.Request, node http.Handler) { node.ServeHTTP(w, r) })
+		c := inBatches.dial(t, []string{hung, working}, func(cfg *client.Config) { cfg.NodeTimeout = 5 * time.Second })
+		hangs.Store(true)
+		var all sync.WaitGroup
+		for i := range 100 { // more than there may be batches in flight
+			all.Go(func() {
+				if result, err := c.c.CreateResource(c.ctx, i, client.CreateOptions{AvoidNode: working}); err != nil || result.Node != working {
+					t.Errorf("create %d: %+v, %v", i, result, err)
+				}
+			})
+			time.Sleep(30 * time.Millisecond)
+		}
+		all.Wait()
+	})
+}
+
 func TestCreateResources(t *testing.T) {
 	t.Parallel()
 	virtual.Test(t, func(t *testing.T) {
