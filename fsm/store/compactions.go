@@ -72,7 +72,7 @@ func (c *compactions) UpdateGetAllowedWithoutPermission() {
 //
 // Pebble widens a compaction to the neighbouring files, but moves a file that it compacts alone. The widening
 // merges small files, and for large ones only costs a rewrite. It has no option, but stops at a quarter of the free disk space.
-// That is Pebble's only use for this figure, so narrowFS reports less.
+// So narrowFS reports less. With our options, Pebble uses this figure only to limit the size of compactions.
 type narrowFS struct{ vfs.FS }
 
 // maxWidenedBytes is the size up to which Pebble widens a compaction.

@@ -97,5 +97,8 @@ func gapOf(from, to []byte) *Gap {
 	case len(from) >= prefixSize && bytes.HasPrefix(to, from[:prefixSize]):
 		return &Gap{bytes.Clone(from[prefixSize:]), bytes.Clone(to[prefixSize:])}
 	}
-	return &Gap{} // it spans generations
+	if inGeneration(from) { // it spans generations
+		from = []byte{firstInGeneration}
+	}
+	return &Gap{From: bytes.Clone(from)}
 }

@@ -34,3 +34,14 @@ func TestReadableLeavesOutOnlyWhatIsLost(t *testing.T) {
 		t.Errorf("%d keys are readable: %v", len(keys), keys)
 	}
 }
+
+// A file that drops a generation ends at the next one. A salvage must not conclude that the due index is damaged.
+func TestAGapAcrossGenerationsLeavesOutTheOtherTables(t *testing.T) {
+	from, to := generationPrefix(tableGeneration, 3), append(generationPrefix(tableGeneration, 4), 0)
+	if gap := gapOf(from, to); string(gap.From) != "o" || gap.To != nil {
+		t.Errorf("the gap is from %q to %q", gap.From, gap.To)
+	}
+	if gap := gapOf([]byte("d1"), to); string(gap.From) != "d1" || gap.To != nil {
+		t.Errorf("from the due index, the gap is from %q to %q", gap.From, gap.To)
+	}
+}
