@@ -34,6 +34,7 @@ func (s *server) createBatch(x *exchange) error {
 
 	x.hasLines = len(lines) > 0
 	results := &batchResults{x: x}
+	results.unsent.Grow(min(len(lines)<<10, 2*jsonbody.SmallBody))
 	var pending []*creation
 	for _, line := range lines {
 		c := s.newLine(results, line.index)
