@@ -38,6 +38,14 @@ func tuneGC() {
 	runtime.AddCleanup(new([64]byte), func(struct{}) { tuneGC() }, struct{}{})
 }
 
+// tuneGCForImport treats an import like a node, as it makes garbage as fast. Go's default would cost it a fifth more CPU time.
+func tuneGCForImport() {
+	tuneGC()
+	if limit, err := memlimit.FromCgroup(); err == nil {
+		memory(limit).limitHeap()
+	}
+}
+
 // percentFor returns the GOGC for a live heap of this size. With 192 MiB it is 50.
 func percentFor(live uint64) int {
 	return max(minPercent, int(100*maxGarbage/max(live, minHeap)))

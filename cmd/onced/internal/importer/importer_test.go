@@ -96,7 +96,7 @@ func TestASecondRunReportsTheSameIDsInOrder(t *testing.T) {
 		r.Format = Export
 		r.run(true, "Format: export", lines(export[:20]...))
 		first := r.outcomes
-		r.run(true, "512 created, 20 already imported, 0 duplicate, 0 failed", lines(export...))
+		r.run(true, fmt.Sprint(Callers, " created, 20 already imported, 0 duplicate, 0 failed"), lines(export...))
 		for i := range export {
 			o := r.outcomes[i]
 			stored, err := r.Cluster.own.small.GetResource(t.Context(), o.ID)
@@ -114,7 +114,7 @@ func TestTheBatchesOfAnExportKeepItsNamespacesApart(t *testing.T) {
 	withRig(t, func(t *testing.T, r *rig) {
 		namespaces := []string{"a", "b"}
 		var export []string
-		for i := range 3 * Callers {
+		for i := range 2000 { // a page for each namespace
 			export = append(export, fmt.Sprintf(`{"id":"%d","namespace":%q,"data":%[2]q}`, i/2, namespaces[i%2]))
 		}
 		r.Format = Export
