@@ -33,8 +33,7 @@ func (s *server) createBatch(x *exchange) error {
 	tooMany := s.checkInFlight(x.ordinal+s.inBatches.Add(further)-further, len(lines))
 
 	x.hasLines = len(lines) > 0
-	results := &batchResults{x: x}
-	results.unsent.Grow(min(len(lines)<<10, 2*jsonbody.SmallBody))
+	results := newBatchResults(x, lines)
 	var pending []*creation
 	for _, line := range lines {
 		c := s.newLine(results, line.index)
@@ -115,10 +114,24 @@ func (s *server) newLine(results *batchResults, index int) *creation {
 // batchResults is the response to a batch. Its status is 200, unless every line gets the same kind of 503. Then that
 // is the response to the whole request, by which a load balancer knows that it should try another node.
 type batchResults struct {
-	x      *exchange
-	unsent bytes.Buffer
-	common *protocol.Problem // the 503 that all lines have got so far
-	mixed  bool              // there is none
+	x         *exchange
+	unsent    bytes.Buffer
+	maxUnsent int
+	common    *protocol.Problem // the 503 that all lines have got so far
+	mixed     bool              // there is none
+}
+
+// newBatchResults lets the results of new keys leave in one write. No budget counts their buffer, so a small
+// request with large replays gets only a small one.
+func newBatchResults(x *exchange, lines []batchLine) *batchResults {
+	const addedToLine = 128
+	expected := 0
+	for _, line := range lines {
+		expected = min(expected+len(line.text)+addedToLine, 3*jsonbody.SmallBody)
+	}
+	b := &batchResults{x: x, maxUnsent: expected + jsonbody.SmallBody}
+	b.unsent.Grow(expected + expected/4) // package json wants a quarter to be free
+	return b
 }
 
 func (b *batchResults) add(result *protocol.BatchResult, p *protocol.Problem) {
@@ -126,7 +139,7 @@ func (b *batchResults) add(result *protocol.BatchResult, p *protocol.Problem) {
 	b.common = p
 	_ = json.MarshalWrite(&b.unsent, result, jsontext.AllowInvalidUTF8(true)) // nothing else can fail
 	b.unsent.WriteByte('\n')
-	if b.unsent.Len() > jsonbody.SmallBody { // no budget counts this buffer
+	if b.unsent.Len() > b.maxUnsent {
 		b.flush()
 	}
 }
@@ -146,7 +159,7 @@ func (b *batchResults) flush() {
 	// The client may have disconnected. Its creates go on, like a single one.
 	_, _ = httpserver.WritePieces(b.x.ResponseWriter, b.unsent.Bytes(), b.x.timeout)
 	_ = http.NewResponseController(b.x.ResponseWriter).Flush()
-	if b.unsent.Reset(); b.unsent.Cap() > 4*jsonbody.SmallBody { // it has held a large response
+	if b.unsent.Reset(); b.unsent.Cap() > 4*b.maxUnsent { // it has held a large response
 		b.unsent = bytes.Buffer{}
 	}
 }
