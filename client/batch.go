@@ -29,10 +29,11 @@ import (
 // So a node of 0.19.0, or a program's test server, sees nothing but creates.
 
 const (
-	// A batch leaves when fewer than youngBatches are in flight that are younger than youngFor. So creates gather while
+	// A batch in flight holds back the next one only while it is younger than youngFor (mayLeave). So creates gather while
 	// the node commits, but none waits long behind a batch that hangs, or travels far.
-	youngBatches, youngFor = 2, 20 * time.Millisecond
-	maxBatches             = 64 // in flight at a node
+	youngFor   = 20 * time.Millisecond
+	fewLines   = 16
+	maxBatches = 64 // in flight at a node
 	// These limit one batch. A create that is longer than maxLine is sent alone, as it would delay the others.
 	batchLines, batchBytes, maxLine = 256, 256 << 10, 32 << 10
 	// These limit the creates that a batcher holds. Others wait for a slot (overload.go), before their try's time runs.
@@ -48,6 +49,7 @@ type batcher struct {
 	queue           []*line
 	held, heldBytes int  // of the creates that are queued or in flight
 	young, inFlight int  // batches
+	lastLines       int  // of the batch that has left last
 	gathering       bool // a batch is about to take the queue
 }
 
@@ -134,10 +136,16 @@ func (b *batcher) end(l *line, response *nodeResponse, failed *Error) {
 
 // startBatch begins to send the queue, if a batch may leave. The mutex must be held.
 func (c *Client) startBatch(n *node) {
-	if b := &n.batcher; len(b.queue) > 0 && !b.gathering && b.young < youngBatches && b.inFlight < maxBatches {
+	if b := &n.batcher; len(b.queue) > 0 && !b.gathering && b.inFlight < maxBatches && b.mayLeave() {
 		b.gathering, b.young, b.inFlight = true, b.young+1, b.inFlight+1
 		go c.runBatch(n)
 	}
+}
+
+// mayLeave allows a second young batch if creates are few, which shortens their wait, or if it is full.
+// Otherwise it would halve the size of batches, which costs a twentieth more CPU time.
+func (b *batcher) mayLeave() bool {
+	return b.young == 0 || b.young == 1 && (b.lastLines < fewLines || len(b.queue) >= batchLines)
 }
 
 func (c *Client) runBatch(n *node) {
@@ -159,6 +167,7 @@ func (c *Client) runBatch(n *node) {
 	next := &batch{abort: abort}
 	b.mu.Lock()
 	size := b.fill(next)
+	b.lastLines = len(next.lines)
 	c.startBatch(n)
 	b.mu.Unlock()
 	if len(next.lines) > 0 {
