@@ -94,9 +94,10 @@ func (s *server) readLines(x *exchange) (lines []batchLine, _ error) {
 func (s *server) newLine(results *batchResults, index int) *creation {
 	x := *results.x
 	x.route, x.taken = createRoute, nil
-	return &creation{x: &x, end: func(response *protocol.Response, err error) {
+	c := &creation{x: &x, minimal: results.minimal}
+	c.end = func(response *protocol.Response, err error) {
 		defer x.releaseMemory()
-		result := protocol.BatchResult{Index: index}
+		result := protocol.BatchResult{Index: index, ID: c.newID}
 		if err != nil {
 			x.problem = s.problemOf(&x, err)
 			result.Status, result.RetryAfter, result.Body = x.problem.Status, x.problem.RetryAfter, string(x.problem.JSON())
@@ -108,7 +109,8 @@ func (s *server) newLine(results *batchResults, index int) *creation {
 		results.add(&result, x.problem)
 		x.status = result.Status
 		s.account(&x)
-	}}
+	}
+	return c
 }
 
 // batchResults is the response to a batch. Its status is 200, unless every line gets the same kind of 503. Then that
@@ -117,6 +119,7 @@ type batchResults struct {
 	x         *exchange
 	unsent    bytes.Buffer
 	maxUnsent int
+	minimal   bool
 	common    *protocol.Problem // the 503 that all lines have got so far
 	mixed     bool              // there is none
 }
@@ -129,7 +132,10 @@ func newBatchResults(x *exchange, lines []batchLine) *batchResults {
 	for _, line := range lines {
 		expected = min(expected+len(line.text)+addedToLine, 3*jsonbody.SmallBody)
 	}
-	b := &batchResults{x: x, maxUnsent: expected + jsonbody.SmallBody}
+	b := &batchResults{x: x, maxUnsent: expected + jsonbody.SmallBody, minimal: protocol.PrefersMinimal(x.r.Header)}
+	if b.minimal {
+		expected = min(expected, len(lines)*addedToLine)
+	}
 	b.unsent.Grow(expected + expected/4) // package json wants a quarter to be free
 	return b
 }

@@ -191,6 +191,25 @@ func TestABatchAsPeopleSaveIt(t *testing.T) {
 	})
 }
 
+func TestAMinimalResultHasWhatARetryGetsBesidesTheData(t *testing.T) {
+	virtual.Test(t, func(t *testing.T) {
+		_, apis := serveCluster(t, 3)
+		for i, s := range apis {
+			data := fmt.Sprintf(`{ "n" : %d.0, "text": "\u00e9 %s" }`, i, strings.Repeat("x", i*20_000))
+			line := fmt.Sprintf(`{"idempotencyKey":"k%d", "data": %s , "expires_in":"1h"}`, i, data)
+			batch := strings.Join([]string{line, line, "{}"}, "\n")
+			got := s.send("POST", protocol.BatchPath, batch, "Content-Type", protocol.BatchMedia, "Prefer", "wait=1, return=minimal").wantsStatuses(201, -201, 400)
+			retry := s.sendAlone("", line)
+			if got[0].Body != "" || string(protocol.JoinResource(got[0].ID, []byte(data))) != retry.Body || got[0].ExpiresAt != retry.ExpiresAt || got[0].TTL == 0 {
+				t.Errorf("the new key got %+v, and its retry %.200v", got[0], retry)
+			}
+			if got[1].Body != retry.Body || got[1].ID != "" || got[2].Body == "" {
+				t.Errorf("the replay got %.200v, and the bad line %+v", got[1], got[2])
+			}
+		}
+	})
+}
+
 func TestAnOperatorsBatchMayBeLongerThanOneCreate(t *testing.T) {
 	virtual.Test(t, func(t *testing.T) {
 		nodes, _ := serveCluster(t, 1)

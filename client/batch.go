@@ -56,6 +56,7 @@ type batcher struct {
 // line is one try of a create in a batcher. The batcher's mutex guards it until done is closed.
 type line struct {
 	body  []byte
+	data  []byte
 	token string
 	batch *batch // nil while it is queued
 	ended bool   // it has its result, or its call has left
@@ -100,7 +101,7 @@ func (c *Client) sendInBatch(ctx context.Context, n *node, q *request) (context.
 		b.mu.Unlock()
 		return ctx, nil, nil
 	}
-	l := &line{body: q.body, token: *c.token.Load(), done: make(chan struct{})}
+	l := &line{body: q.body, data: q.data, token: *c.token.Load(), done: make(chan struct{})}
 	b.queue, b.held, b.heldBytes = append(b.queue, l), b.held+1, b.heldBytes+len(l.body)
 	c.startBatch(n)
 	b.mu.Unlock()
@@ -200,10 +201,11 @@ func (c *Client) sendBatch(ctx context.Context, n *node, sent *batch, size int) 
 	}
 	q.readResults = func(_ *node, body io.Reader) *Error {
 		return c.readResults(body, len(sent.lines), func(result *protocol.BatchResult) {
-			response, failed := c.responseOfLine(result)
+			l := sent.lines[result.Index]
+			response, failed := c.responseOfLine(result, l.data)
 			b.mu.Lock()
 			defer b.mu.Unlock()
-			if l := sent.lines[result.Index]; !l.ended {
+			if !l.ended {
 				l.cutOff = q.cutOff || result.CutOff
 				b.end(l, response, failed)
 			}
@@ -274,14 +276,17 @@ func (c *Client) readResults(body io.Reader, creates int, each func(*protocol.Ba
 	return nil
 }
 
-// responseOfLine returns what the create of a line would have got alone.
-func (c *Client) responseOfLine(result *protocol.BatchResult) (*nodeResponse, *Error) {
+// responseOfLine returns what the create of a line with this data would have got alone.
+func (c *Client) responseOfLine(result *protocol.BatchResult, data []byte) (*nodeResponse, *Error) {
 	var header http.Header
 	if result.Replayed || result.ExpiresAt != "" || result.RetryAfter > 0 {
 		header = http.Header{protocol.ExpiresHeader: {result.ExpiresAt}, "Retry-After": {strconv.FormatInt(result.RetryAfter, 10)}}
 	}
 	if result.Replayed {
 		header[protocol.ReplayedHeader] = []string{"true"}
+	}
+	if result.ID != "" {
+		return c.responseOf(result.Status, header, protocol.JoinResource(result.ID, data))
 	}
 	return c.responseOf(result.Status, header, []byte(result.Body))
 }

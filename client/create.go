@@ -132,7 +132,7 @@ func (one *creation) encode(data any, o CreateOptions) error {
 func (c *Client) create(ctx context.Context, one *creation) {
 	c.creating.Add(1)
 	defer c.creating.Add(-1)
-	q := &request{method: http.MethodPost, path: createPath, body: one.body, want: http.StatusCreated, avoid: one.avoid}
+	q := &request{method: http.MethodPost, path: createPath, data: one.value, body: one.body, want: http.StatusCreated, avoid: one.avoid}
 	one.fail(c.call(ctx, q, one.decode))
 }
 

@@ -74,7 +74,7 @@ func (c *Client) createTogether(ctx context.Context, open []*creation) (singly [
 		var again *Error // why a line must be sent again
 		broken := c.readResults(body, len(open), func(result *protocol.BatchResult) {
 			one := open[result.Index]
-			response, failed := c.responseOfLine(result)
+			response, failed := c.responseOfLine(result, one.value)
 			if failed == nil {
 				response.node = n.base
 				if err := one.decode(response); err != nil {

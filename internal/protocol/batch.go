@@ -23,7 +23,12 @@ type BatchResult struct {
 	CutOff     bool   `json:"cut_off,omitzero"`
 	// Body is a string and not a JSON value, so that it keeps its bytes: its line breaks, and each digit of its numbers.
 	Body string `json:"body"`
+	// ID replaces the Body of a new resource, if the request has PreferMinimal. JoinResource makes that body.
+	ID string `json:"id,omitzero"`
 }
+
+// PreferMinimal is the value of the header Prefer with which a batch does not get its own data back.
+const PreferMinimal = "return=minimal"
 
 // OwnTransport marks the transport of one of onced's own commands. Package client treats it like its default
 // one, and sends batches through it. Any other program's transport must see each create as a request.

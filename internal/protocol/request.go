@@ -125,19 +125,27 @@ var mixedCase = map[string]string{"Apikey": "ApiKey", "Dpop": "DPoP", "Oauth": "
 // PreferredWait returns how long the client allows to wait, by the first Prefer: wait=N (RFC 7240).
 // It is at most limit. It returns 0 and false if there is none, or if it is malformed.
 func PreferredWait(h http.Header, limit time.Duration) (wait time.Duration, preferred bool) {
+	wait, preferred = Seconds(preference(h, "wait"))
+	return min(wait, limit).Truncate(time.Second), preferred
+}
+
+// PrefersMinimal reports whether a request has PreferMinimal.
+func PrefersMinimal(h http.Header) bool { return preference(h, "return") == "minimal" }
+
+// preference returns the value of the first preference with this name, or "".
+func preference(h http.Header, wanted string) string {
 	for _, line := range h["Prefer"] {
 		for line != "" {
 			var preference string
 			preference, line = cutUnquoted(line, ',')
 			preference, _ = cutUnquoted(preference, ';')
 			name, value, _ := strings.Cut(preference, "=")
-			if strings.EqualFold(strings.Trim(name, " \t"), "wait") {
-				wait, preferred = Seconds(strings.Trim(value, " \t"))
-				return min(wait, limit).Truncate(time.Second), preferred
+			if strings.EqualFold(strings.Trim(name, " \t"), wanted) {
+				return strings.Trim(value, " \t")
 			}
 		}
 	}
-	return 0, false
+	return ""
 }
 
 // FormatWait returns the value of Prefer or Preference-Applied for a wait.

@@ -1,6 +1,9 @@
 package protocol
 
-import "bytes"
+import (
+	"bytes"
+	"slices"
+)
 
 // The fields of a resource. The response to a create, {"id":"…","data":…}, is also the stored resource.
 // Stores keep it for ever, so a reader must accept this form whatever a later release adds.
@@ -27,6 +30,11 @@ func CutResource(body []byte) (id, data []byte, ok bool) {
 	id, rest, _ = bytes.Cut(rest, []byte(beforeData))
 	data, closed := bytes.CutSuffix(rest, []byte("}"))
 	return id, data, opened && closed
+}
+
+// JoinResource is the inverse of CutResource.
+func JoinResource(id string, data []byte) []byte {
+	return slices.Concat([]byte(beforeID+id+beforeData), data, []byte("}"))
 }
 
 // AppendField adds a field to the resource with which b ends.
